@@ -40,10 +40,10 @@ from node.runtime.runtime import BoundListener, Runtime
 from node.runtime.tls.mutual import MutualTls
 from node.wire.ids import NodeId
 
-SWEEP_INTERVAL_S = 0.5
+TICK_INTERVAL_S = 0.5
 SILENT_HOLD_S = 6.0  # for frontends to try each backend once; one that does not answer takes them 3 s
 TAKEOVER_PERIODS = 2  # leases, until the standby leads
-WATERMARK_EVERY = 60  # sweeps: how far the database has come
+WATERMARK_EVERY = 60  # ticks: how far the database has come
 NEW_BLOCK_GAP_S = 60.0
 STOP_TIMEOUT_S = 5.0  # for an unreachable database; nothing that it did not confirm was sent
 
@@ -150,7 +150,7 @@ class Backend(Node):
         self._tasks = [
             spawn(self.journal.run(), "journal"),
             spawn(self.chain.run(), "chain"),
-            spawn(self._sweep(parts), "sweep"),
+            spawn(self._run_timers(parts), "sweep"),
             spawn(self.migration.run(), "wallet migration"),
         ]
         self.wallets.start()
@@ -271,7 +271,7 @@ class Backend(Node):
         """Checkpoint the sessions that frontends can hold. Returns whether everything is durable."""
         if not self._tasks[0].done() and self.may_speak():
             await self.switchboard.rest()
-            self.checkpoints.sweep()
+            self.checkpoints.on_tick()
             self.uptime.stop()
         return await self._settle()
 
@@ -308,11 +308,11 @@ class Backend(Node):
         if now_s - led_s > MAX_AWAY_S:
             raise FatalError("the lease ran out and can't be renewed; nothing is lost: is the database away?")
 
-    async def _sweep(self, parts: Sequence[LifecycleHooks]) -> None:
+    async def _run_timers(self, parts: Sequence[LifecycleHooks]) -> None:
         """Run all periodic work from one timer."""
         timers, turn, reporter = lifecycle.timers(parts), 0, AlarmReporter(self)
         while True:
-            await asyncio.sleep(SWEEP_INTERVAL_S)
+            await asyncio.sleep(TICK_INTERVAL_S)
             turn += 1
             self._check_lease()
             if turn % lifecycle.BEAT == 0:

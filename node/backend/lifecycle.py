@@ -42,11 +42,11 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(node.books.load),
         LifecycleHooks(node.allowance.load),
         # invoices and payments are known before any HTLC is decided
-        LifecycleHooks(node.receiving.load, timers={TICK: node.receiving.sweep}),
-        LifecycleHooks(sending.load, timers={TICK: sending.sweep}),
+        LifecycleHooks(node.receiving.load, timers={TICK: node.receiving.on_tick}),
+        LifecycleHooks(sending.load, timers={TICK: sending.on_tick}),
         LifecycleHooks(node.learned.load),
         # before the channels, which ask it whose session a frontend may still hold
-        LifecycleHooks(resume=board.resume, timers={TICK: board.sweep, BEAT: board.beat}),
+        LifecycleHooks(resume=board.resume, timers={TICK: board.on_tick, BEAT: board.beat}),
         # before everything that reads channels
         LifecycleHooks(
             channels.load,
@@ -55,20 +55,20 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         ),
         LifecycleHooks(node.checkpoints.load, node.checkpoints.restored),
         # preimages that we have go upstream before anything else is decided
-        LifecycleHooks(htlcs.load, resume=htlcs.resume, timers={TICK: htlcs.sweep}),
+        LifecycleHooks(htlcs.load, resume=htlcs.resume, timers={TICK: htlcs.on_tick}),
         LifecycleHooks(node.receiving.load_unsettled, resume=node.receiving.resume),
         LifecycleHooks(chain.load, resume=chain.resume, timers={LOOK: look, WALLET: check_wallet}),
         LifecycleHooks(timers={LOOK: chain.sweeper.retry, BEAT: chain.sweeper.shared_anchors.on_tick}),
         # after the chain, which watches its public channels
         LifecycleHooks(node.graph_service.load, timers={SLOW: node.graph_service.retry_unverified}),
-        LifecycleHooks(node.dialler.load, timers={TICK: node.dialler.sweep}),
+        LifecycleHooks(node.dialler.load, timers={TICK: node.dialler.on_tick}),
         LifecycleHooks(
             announcer.load,
             resume=lambda: announcer.resume(channels.by_id.values()),
-            timers={SLOW: announcer.sweep},
+            timers={SLOW: announcer.on_tick},
         ),
-        LifecycleHooks(node.intercepting.load, timers={TICK: node.intercepting.sweep}),
-        LifecycleHooks(node.lsp.load, resume=node.lsp.resume, timers={TICK: node.lsp.sweep}),
+        LifecycleHooks(node.intercepting.load, timers={TICK: node.intercepting.on_tick}),
+        LifecycleHooks(node.lsp.load, resume=node.lsp.resume, timers={TICK: node.lsp.on_tick}),
         # undecided HTLCs, once the announcer knows the short channel ids and the LSP its orders
         LifecycleHooks(resume=channels.resume_htlcs),
         # our own payments go on last, when the channels have reported on their HTLCs
@@ -76,25 +76,27 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         # after the stored HTLCs are decided: it refuses only new ones
         LifecycleHooks(resume=node.maintenance.resume, timers={TICK: node.maintenance.on_tick}),
         LifecycleHooks(timers={BEAT: node.shared_limits.beat}),
-        LifecycleHooks(timers={BEAT: node.gossip.sweep}),
-        LifecycleHooks(timers={LOOK: node.bootstrap.sweep}),
-        LifecycleHooks(timers={BEAT: node.messenger.sweep}),
-        LifecycleHooks(offers.load, offers.restored, timers={BEAT: offers.sweep}),
-        LifecycleHooks(node.openings.external.load, timers={TICK: node.openings.sweep}),
+        LifecycleHooks(timers={BEAT: node.gossip.on_tick}),
+        LifecycleHooks(timers={LOOK: node.bootstrap.on_tick}),
+        LifecycleHooks(timers={BEAT: node.messenger.on_tick}),
+        LifecycleHooks(offers.load, offers.restored, timers={BEAT: offers.on_tick}),
+        LifecycleHooks(node.openings.external.load, timers={TICK: node.openings.on_tick}),
         LifecycleHooks(node.acceptor.load, timers={TICK: node.acceptor.on_tick}),
-        LifecycleHooks(timers={TICK: node.splicer.sweep}),
-        LifecycleHooks(recovery.peer_storage.load, timers={TICK: recovery.peer_storage.sweep}),
+        LifecycleHooks(timers={TICK: node.splicer.on_tick}),
+        LifecycleHooks(recovery.peer_storage.load, timers={TICK: recovery.peer_storage.on_tick}),
         LifecycleHooks(
-            recovery.backups.load, recovery.backups.restored, timers={TICK: recovery.backups.sweep}
+            recovery.backups.load, recovery.backups.restored, timers={TICK: recovery.backups.on_tick}
         ),
-        LifecycleHooks(node.past.load, timers={TICK: node.past.sweep}),
-        LifecycleHooks(towers.load, towers.restored, towers.resume, {TICK: towers.sweep, BEAT: towers.beat}),
+        LifecycleHooks(node.past.load, timers={TICK: node.past.on_tick}),
+        LifecycleHooks(
+            towers.load, towers.restored, towers.resume, {TICK: towers.on_tick, BEAT: towers.beat}
+        ),
         LifecycleHooks(node.migration.load),
         LifecycleHooks(partial(chain.fundings.load, is_older=is_restored)),
-        LifecycleHooks(timers={TICK: lambda: chain.stress.sweep(chain.height)}),
-        LifecycleHooks(timers={BEAT: chain.health.sweep}),
-        LifecycleHooks(timers={SLOW: chain.contributions.sweep}),
-        LifecycleHooks(timers={LOOK: partial(chain.unbroadcast.sweep, node.openings.external)}),
+        LifecycleHooks(timers={TICK: lambda: chain.stress.on_tick(chain.height)}),
+        LifecycleHooks(timers={BEAT: chain.health.on_tick}),
+        LifecycleHooks(timers={SLOW: chain.contributions.on_tick}),
+        LifecycleHooks(timers={LOOK: partial(chain.unbroadcast.on_tick, node.openings.external)}),
         *_observers(node),
     )
 
@@ -107,10 +109,10 @@ def _observers(node: Node) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(
             timers={BEAT: lambda: node.graph_ages.sample(node.runtime.monotonic(), node.graph.sequence)}
         ),
-        LifecycleHooks(timers={BEAT: lambda: node.callers.sweep(node.runtime.monotonic())}),
+        LifecycleHooks(timers={BEAT: lambda: node.callers.on_tick(node.runtime.monotonic())}),
         LifecycleHooks(timers={BEAT: node.traffic.on_beat}),
         LifecycleHooks(uptime.load, None, uptime.resume, {BEAT: uptime.on_beat, SLOW: uptime.on_tick}),
-        LifecycleHooks(timers={SLOW: node.waits.sweep}),
+        LifecycleHooks(timers={SLOW: node.waits.on_tick}),
     )
 
 

@@ -112,7 +112,7 @@ class ConnectionLimiter:
         if source := self._sources.get(site(address)):
             source.connections -= 1
 
-    def sweep(self, now_s: float) -> None:
+    def on_tick(self, now_s: float) -> None:
         """Forget idle addresses. Call it periodically."""
         per_s = self._shares.connections_per_s_per_address
         limit = per_s * ADDRESS_BURST_S
@@ -198,7 +198,7 @@ class GossipReplyLimiter:
         bucket.refill(now_s, self._per_s, self._burst)
         bucket.level -= size
 
-    def sweep(self, now_s: float) -> None:
+    def on_tick(self, now_s: float) -> None:
         """Forget the peers that have not queried for a long time. Call it periodically."""
         for node_id, bucket in list(self._peers.items()):
             if bucket.refill(now_s, self._per_s, self._burst) >= self._burst:

@@ -55,7 +55,7 @@ from node.runtime.tls import mutual as tls
 from node.runtime.tls.certificates import MemberRole
 from node.wire.features import Features
 
-SWEEP_INTERVAL_S = BEAT_INTERVAL_S
+TICK_INTERVAL_S = BEAT_INTERVAL_S
 REFUSED_HOLD_S = 3.0  # time for a few retries: another of the backends may be the leader
 MAX_EARLY = 500  # sockets that wait for a backend to run their handshake: about a second's worth
 MAX_UNREAD_BYTES = 64 << 20  # written for strangers and not read by them, all together
@@ -148,7 +148,7 @@ class Frontend:
             self._take_roster(self.sync.roster)
         self._tasks = [
             spawn(self.uplink.run(self._backends, self._config.reconnect_s, self.tls), "uplink"),
-            spawn(self._sweep(), "sweep"),
+            spawn(self._run_timers(), "sweep"),
         ]
         if self.sync is not None:
             self._tasks.append(spawn(self.sync.follow(self._take_roster), "cluster"))
@@ -446,7 +446,7 @@ class Frontend:
         if self._config.drain_s and self.uplink.welcomed is not None:
             self.drain(self._config.drain_s)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._config.drain_s + 2 * SWEEP_INTERVAL_S):
+                async with asyncio.timeout(self._config.drain_s + 2 * TICK_INTERVAL_S):
                     await self._emptied.wait()
 
     def _let_go(self, now_s: float) -> None:
@@ -476,10 +476,10 @@ class Frontend:
             owed -= worst.unread_bytes
             worst.close("slow reader")
 
-    async def _sweep(self) -> None:
+    async def _run_timers(self) -> None:
         """The single periodic timer: pings, timeouts, gossip flushes and link heartbeats."""
         while True:
-            await asyncio.sleep(SWEEP_INTERVAL_S)
+            await asyncio.sleep(TICK_INTERVAL_S)
             now_s = self.runtime.monotonic()
             pong_size = self.runtime.random.randrange(MAX_PONG_SIZE)
             for connection in list(self.connections.values()):
@@ -491,14 +491,14 @@ class Frontend:
             self._shed()
             self._check_away(now_s)
             self._let_go(now_s)
-            self.gossip.sweep()
+            self.gossip.on_tick()
             self.uplink.beat()
-            self.admission.sweep(now_s)
-            self.budget.sweep(now_s)
-            self.strangers.sweep(now_s)
-            self.onions.budget.peers.sweep(now_s)
+            self.admission.on_tick(now_s)
+            self.budget.on_tick(now_s)
+            self.strangers.on_tick(now_s)
+            self.onions.budget.peers.on_tick(now_s)
             if self.tls is not None:
-                self.tls.sweep()
+                self.tls.on_tick()
 
 
 async def _refuse_key(ours: bytes, theirs: bytes) -> None:

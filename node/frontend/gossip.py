@@ -40,7 +40,7 @@ from node.wire import bolt7
 from node.wire.codec import decode, encode
 from node.wire.features import Feature
 
-MAX_FLUSHES_PER_SWEEP = 200  # peers served per sweep; the next sweep serves the rest
+MAX_FLUSHES_PER_TICK = 200  # peers served per tick; the next tick serves the rest
 # Charged to a stranger's query budget: honest peers hardly ever announce a channel that is not on the chain.
 REFUTED_COST = 5
 _REFUTED = (GossipVerdict.NOT_ON_CHAIN, GossipVerdict.WRONG_FUNDING)
@@ -89,7 +89,7 @@ class FrontendGossip:
         self.verdict_s = FixedHistogram()
         self._syncs: dict[int, sync.GossipSync] = {}
         self._synced = SyncedSessions()
-        self._answering: set[int] = set()  # peers that sent requested gossip since the last sweep
+        self._answering: set[int] = set()  # peers that sent requested gossip since the last tick
         self._lookups_until_s = 0.0  # while channels get verdicts, those that wait for theirs are not lost
         self._mute: set[int] = set()  # peers that left a query open: they get no other
         self.unanswered: set[int] = set()  # of those, the ones that sent no reply at all
@@ -465,14 +465,14 @@ class FrontendGossip:
 
     # timers
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Run the timers. Called once a second."""
         now_s, clock_s = self._runtime.monotonic(), self._runtime.now()
         flushed = 0
         for number in self._rebroadcast.due(now_s):
             # a peer that does not read does not count towards the limit
             flushed += self._flush(number, now_s)
-            if flushed == MAX_FLUSHES_PER_SWEEP:
+            if flushed == MAX_FLUSHES_PER_TICK:
                 break
         self._expire(now_s, clock_s)
         for held in self._renewals.due(now_s):

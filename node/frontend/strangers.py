@@ -64,7 +64,7 @@ class StrangerRateLimiter:
             or self._of_site(address, now_s).refill(now_s, SITE_PER_S, SITE_BURST) > 0
         )
 
-    def sweep(self, now_s: float) -> None:
+    def on_tick(self, now_s: float) -> None:
         """Forget idle addresses. Call it periodically."""
         for name, bucket in list(self._sites.items()):
             if bucket.refill(now_s, SITE_PER_S, SITE_BURST) >= SITE_BURST:

@@ -35,7 +35,7 @@ class PeerTokenBuckets:
         bucket.level -= cost(size)
         return level / burst
 
-    def sweep(self, now_s: float) -> None:
+    def on_tick(self, now_s: float) -> None:
         burst = self.per_s * PEER_BURST_S
         for node_id, bucket in list(self._buckets.items()):
             if bucket.refill(now_s, self.per_s, burst) >= burst:

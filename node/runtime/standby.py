@@ -82,7 +82,7 @@ class StandbyMonitor:
         usable_s = self._runtime.monotonic()
         while True:
             await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
-            loaded.sweep()
+            loaded.on_tick()
             try:
                 tls.check(self._config.tls, MemberRole.BACKEND)
             except Refused as error:

@@ -5,7 +5,7 @@ from itertools import count
 from msgspec.structs import replace
 from road import Road
 
-from node.backend.relay.answers import MAX_DELAY_SWEEPS
+from node.backend.relay.answers import MAX_DELAY_TICKS
 from node.channel import events as ev
 from node.crypto import sphinx
 from node.crypto.hashes import sha256
@@ -61,8 +61,8 @@ class BlindedRoad(Road):
         await self.bench.settle()
 
     async def wait_out_delays(self):
-        for _ in range(MAX_DELAY_SWEEPS):
-            self.bench.backend.htlcs.sweep()
+        for _ in range(MAX_DELAY_TICKS):
+            self.bench.backend.htlcs.on_tick()
         await self.bench.settle()
 
     async def restart(self, *absent):

@@ -334,7 +334,7 @@ class World:
         await self.quiet()
         for node in self.nodes.values():
             if not node.is_dead:
-                node.backend.checkpoints.sweep()
+                node.backend.checkpoints.on_tick()
         await self.quiet()
 
     async def recover(self, fuse=None):

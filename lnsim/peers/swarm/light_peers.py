@@ -93,9 +93,9 @@ class LightPeer(ConnectionHandler):
         self._crowd.left(self, was_ready)
 
 
-# The pings of a swarm: one sweep visits every peer once per interval.
+# The pings of a swarm: one pass visits every peer once per interval.
 
-SWEEP_S = 0.1
+TICK_S = 0.1
 PONG_TIMEOUT_S = 10.0
 MAX_PONG_SIZE = 256  # asked for: some cover traffic, little cost
 
@@ -114,13 +114,13 @@ class PingTracker:
         self._chance = chance
         self._place = 0
         self._due = 0.0
-        self._swept_s: float | None = None
+        self._last_tick_s: float | None = None
         self._sent: deque[_SentPing] = deque()
 
-    def sweep(self, peers: Sequence[LightPeer], now_s: float) -> int:
+    def on_tick(self, peers: Sequence[LightPeer], now_s: float) -> int:
         """Ping the peers that are due, and return their number."""
-        passed_s = 0.0 if self._swept_s is None else now_s - self._swept_s
-        self._swept_s = now_s
+        passed_s = 0.0 if self._last_tick_s is None else now_s - self._last_tick_s
+        self._last_tick_s = now_s
         self._due = min(self._due + len(peers) * passed_s / self._interval_s, float(len(peers)))
         pinged = 0
         while self._due >= 1:
@@ -212,7 +212,7 @@ class LightPeerPool:
         for figure in ("ping.answered", "ping.late", "swarm.lost", "swarm.refused"):
             recorder.count(figure, 0)  # reported even if it stays 0
         self._listens = listens
-        self._sweeping: asyncio.Task[None] | None = None
+        self._ping_task: asyncio.Task[None] | None = None
         self.peers: list[LightPeer] = []
         self.traffic = SwarmTraffic()
         self.pings = self.pongs = self.late_pongs = self.warnings = 0
@@ -233,8 +233,8 @@ class LightPeerPool:
 
     def add(self) -> LightPeer:
         """Add a peer with a new key, and start dialling."""
-        if self._sweeping is None:
-            self._sweeping = self._runtime.spawn(self._sweep(), "pings")
+        if self._ping_task is None:
+            self._ping_task = self._runtime.spawn(self._run_pings(), "pings")
         peer = LightPeer(self, self._runtime.entropy(SECRET_SIZE))
         self.peers.append(peer)
         self._dialler.dial(peer)
@@ -263,9 +263,9 @@ class LightPeerPool:
             await asyncio.sleep(0)
 
     def stop(self) -> None:
-        if self._sweeping is not None:
-            self._sweeping.cancel()
-            self._sweeping = None
+        if self._ping_task is not None:
+            self._ping_task.cancel()
+            self._ping_task = None
 
     # connection events
 
@@ -358,12 +358,12 @@ class LightPeerPool:
         if took_s <= self._runtime.monotonic() - peer.since_s:
             self._recorder.observe("gossip.propagation", max(took_s, 0.0))
 
-    async def _sweep(self) -> None:
+    async def _run_pings(self) -> None:
         while True:
-            await asyncio.sleep(SWEEP_S)
+            await asyncio.sleep(TICK_S)
             now_s = self._runtime.monotonic()
             for connection in self._pings.late(now_s):
                 self.late_pongs += 1
                 self._recorder.count("ping.late")
                 connection.abort()
-            self.pings += self._pings.sweep(self.peers, now_s)
+            self.pings += self._pings.on_tick(self.peers, now_s)

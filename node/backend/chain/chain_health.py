@@ -188,7 +188,7 @@ class ChainHealth:
         if (trouble := self.stale_height_problem) is not None:
             raise Refused(f"no new payments now: {trouble.text}")
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Log a change of health."""
         trouble = self.trouble
         cause = None if trouble is None else trouble.cause

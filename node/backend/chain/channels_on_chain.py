@@ -278,7 +278,7 @@ class ChainService:
     async def run(self) -> None:
         """Follow the chain for ever."""
         self.publisher.block()
-        self.fundings.sweep()
+        self.fundings.retry_unlocks()
         self.conflicts.look()
         self.sweeper.look()
         self._runtime.spawn(self.check_wallet(), "wallet")
@@ -388,7 +388,7 @@ class ChainService:
         await self._apply_height(height)
         self.publisher.block(is_reorg=time_s is None)
         await asyncio.sleep(0)
-        self.fundings.sweep()
+        self.fundings.retry_unlocks()
         self.public.look_up()
         self.sweeper.block(height)
         self._unrefreshed_blocks += 1

@@ -63,7 +63,7 @@ class Splicer:
         self._chain = chain
         self._busy = set[ChannelRecord]()  # with a command of ours: each channel has one wallet reservation
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """BOLT 2: HTLCs cannot be resolved while a channel is quiescent, so that has a deadline."""
         now_s = self._runtime.monotonic()
         for record, since_s in list(self._channels.quiescent.items()):

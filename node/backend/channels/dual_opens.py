@@ -60,7 +60,7 @@ class DualFundedOpens:
             if ch.dual is not None
         )
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Abort the attempts that have stalled. We have not signed them, so nothing can confirm."""
         pending, now_s = self._records(), self._runtime.monotonic()
         for record, (number, since_s) in list(pending.items()):

@@ -143,7 +143,7 @@ class PsbtFundingFlow:
             built = ev.FundingTxBuilt(tx, index, self._accepted_height, is_withheld=not self.publishes)
             self._channels.apply(record, built)
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         if not self.is_over and self.left_s <= 0:
             late = "no signed PSBT came" if self.awaits_wallet else "the peer did not answer"
             self.batch.abandon(f"{late} in time")
@@ -245,6 +245,6 @@ class PsbtFundingFlows:
             )
         return self._known[open_id]
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         for each in self._known.values():
-            each.sweep()
+            each.on_tick()

@@ -236,11 +236,11 @@ class ChannelOpener:
             context, params=overrides.applied(context.params, capacity_sat), allows_zero_conf=is_trusted
         )
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Abandon incoming opens that have stalled, since slots for pending channels are few."""
-        self._pending_limiter.sweep()
-        self.external.sweep()
-        self.dual.sweep()
+        self._pending_limiter.on_tick()
+        self.external.on_tick()
+        self.dual.on_tick()
         now_s = self._runtime.monotonic()
         for record, until_s in list(self._waiting.items()):
             if record.channel.phase is not ChannelLifecycle.FUNDING_CREATED:

@@ -137,7 +137,7 @@ class PendingOpenLimiter:
             del going[least]
             excess -= 1
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """While slots are scarce, check periodically which channels are funded."""
         now_s = self._runtime.monotonic()
         if now_s >= self._next_look_s and len(self.taken()) >= CROWDED_SHARE * self._config.max_pending:

@@ -28,7 +28,7 @@ class RevocationLogPruner:
         if commit is not None:
             self._left[record.channel.channel_id] = (0, commit.number)
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Delete one batch of one channel."""
         if not self._left:
             return

@@ -404,7 +404,7 @@ class Announcer:
         if raw is not None and self._is_gone(record) and not raw[111] & gossip.DISABLE:
             self._update(record)
 
-    async def sweep(self) -> None:
+    async def on_tick(self) -> None:
         """Disable or enable channels whose peer went offline or came back, and refresh old updates."""
         now_s = self._runtime.now()
         async for part in in_batches(self._updates, CHANNELS_PER_YIELD):

@@ -82,7 +82,7 @@ class IncomingGossip:
         session = self._sources.silent
         return None if session is None else session.node_id
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Note a finished sync, and start another if one is due."""
         if any(link.synced_round == self._record.round for link in self._links):
             self._record.confirm()

@@ -61,7 +61,7 @@ class LinksAwaitingHello:
             oldest.close()
             del self._until_s[oldest]
 
-    def sweep(self, now_s: float) -> None:
+    def on_tick(self, now_s: float) -> None:
         """Close the connections that sent no Hello in time."""
         for caller, until_s in list(self._until_s.items()):
             if caller.frontend_id or now_s > until_s:

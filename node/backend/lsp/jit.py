@@ -149,7 +149,7 @@ class JitChannels:
         if record.channel.alias in self._parts and (order := self._orders.get(record.channel.alias)):
             self._advance(order)
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         for alias in list(self._parts):
             if (order := self._orders.get(alias)) is not None:
                 self._advance(order)
@@ -291,7 +291,7 @@ class JitChannels:
         except Refused as error:
             log.warning("lsp_not_opened", order=order.order_id, peer=order.node_id.hex(), error=str(error))
             is_rejected = peer.errors is not errors
-            if is_rejected or not isinstance(error, UtxosContended):  # else the next sweep tries again
+            if is_rejected or not isinstance(error, UtxosContended):  # else the next tick tries again
                 waiting = list(self._parts.get(order.alias, {}).values())
                 # blip52.open.rejected
                 self._refuse(order.alias, waiting, UnknownNextPeer() if is_rejected else UNAVAILABLE)

@@ -126,11 +126,11 @@ class Lsp:
             self.jit.usable(record)
             self.holds.usable(record)
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         if self._htlcs.resting:
             return
         for part in (self.jit, self._prepaid, self.holds, self._supply):
-            part.sweep()
+            part.on_tick()
         if self._runtime.monotonic() >= self._prune_s:
             self._prune_s = self._runtime.monotonic() + PRUNE_S
             self.orders.prune(self._prepaid.is_in_use, self._prepaid.deleted)

@@ -99,7 +99,7 @@ class OfflineHolds:
                 if self._release(held, "resumed"):
                     self._htlcs.htlc_ready(held.record, held.effect, held.opened)
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         now_s, height = self._runtime.monotonic(), self._htlcs.late_height
         for record in list(self._held):
             kept = []

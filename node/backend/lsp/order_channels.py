@@ -232,7 +232,7 @@ class OrderChannelOpener:
                 self._look_s[order.alias] = math.inf
                 self._runtime.spawn(self._look(order), "funding of an order")
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         self._follow_fundings()
         chain = self._chain
         for order in list(self._orders.unpaid.values()):

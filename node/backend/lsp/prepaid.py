@@ -74,7 +74,7 @@ class PrepaidChannels:
         return self._orders.put(replace(order, terms=replace(terms, bolt11=row.bolt11)))
 
     def is_in_use(self, order: ChannelOrder) -> bool:
-        """Whether a task works on it, and would store it again. `sweep` starts one for each held payment."""
+        """Whether a task works on it, and would store it again. `on_tick` starts one for each held payment."""
         return order.alias in self._busy
 
     def deleted(self, order: ChannelOrder) -> None:
@@ -86,7 +86,7 @@ class PrepaidChannels:
     def is_held(self, order: ChannelOrder) -> bool:
         return _terms(order).payment_hash in self._receiving.held()
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         if not self._by_hash:
             return
         held = [self._by_hash[each] for each in self._receiving.held() if each in self._by_hash]
@@ -120,7 +120,7 @@ class PrepaidChannels:
                 await self._settle(order)
             elif order.state is ChannelOrderState.FAILED or await self._give_up(order):
                 await self._receiving.cancel(_terms(order).payment_hash)  # blip51.payment.refund
-        except Refused as error:  # the next sweep tries again
+        except Refused as error:  # the next tick tries again
             log.debug("lsp_not_settled", order=order.order_id, error=str(error))
         finally:
             del self._busy[order.alias]

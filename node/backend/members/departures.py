@@ -24,7 +24,7 @@ class AbsentMembers:
     def seen(self, name: str) -> None:
         self._seen_s[name] = self._runtime.now()
 
-    def sweep(self, is_linked: Callable[[str], bool]) -> list[str]:
+    def remove_offline(self, is_linked: Callable[[str], bool]) -> list[str]:
         """Remove the frontends that have been offline too long, and return their names."""
         now_s = self._runtime.now()
         rows = [row for row in self._registry.active if row.remove_after_s]

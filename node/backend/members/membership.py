@@ -161,11 +161,11 @@ class ClusterMembership:
         while self.tls is not None:
             await asyncio.sleep(UPKEEP_INTERVAL_S)
             if self.is_managed:
-                for name in self.departures.sweep(self._links.__contains__):
+                for name in self.departures.remove_offline(self._links.__contains__):
                     self.reports.pop(name, None)
                 self.issuer.advance()
                 await self._keep_own_files()
-            self.tls.sweep()
+            self.tls.on_tick()
             if not self.is_managed:
                 self.registry.import_revocations(self.tls.revoked)
                 with suppress(Refused):  # revoked while it leads: frontends with the list drop it

@@ -88,8 +88,8 @@ class OfferMessageGate:
             raise Refused(f"more than {ANSWERS_PER_S} arrive in a second")
         self._answers.level -= 1
 
-    def sweep(self) -> None:
-        self._senders.sweep(self._runtime.monotonic())
+    def on_tick(self) -> None:
+        self._senders.on_tick(self._runtime.monotonic())
 
     def refuse(self, message: ReceivedOnionMessage, error: Refused | MalformedMessage) -> None:
         self.answer(message, INVOICE_ERROR, invoice_error.write(error))

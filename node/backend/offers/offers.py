@@ -76,8 +76,8 @@ class Bolt12Service:
     def reach(self) -> OfferReachability:
         return OfferReachability(self._channels, self.parts.messenger.ways, self._graph)
 
-    def sweep(self) -> None:
-        self.parts.door.sweep()
+    def on_tick(self) -> None:
+        self.parts.door.on_tick()
 
     def _invoice(self, message: ReceivedOnionMessage) -> None:
         if not self.parts.exchanges.take(message):

@@ -71,7 +71,7 @@ class HtlcInterceptor:
         self._unsent: dict[HtlcKey, None] = {}
         self._wake = asyncio.Event()
         self._settling = asyncio.Lock()
-        self._left_s: float | None = None  # when the last listener left; None until the first sweep
+        self._left_s: float | None = None  # when the last listener left; None until the first tick
         self.has_listener = False
 
     def load(self, store: Store) -> None:
@@ -133,7 +133,7 @@ class HtlcInterceptor:
             self.has_listener = False
             self._left_s = self._runtime.monotonic()
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Fail back forwards near their expiry, and stop intercepting if the listener has not returned."""
         if self._htlcs.intercept is None:
             return

@@ -53,7 +53,7 @@ class InvoiceExpiry:
         self._next_expiry_s = min(self._next_expiry_s, row.open_until_s or math.inf)
         self._oldest_expired_s = min(self._oldest_expired_s, row.expired_s or math.inf)
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Start expiring and deleting the invoices that are due. Called once a second."""
         if not self._is_busy and (self._next_expiry_s < self._runtime.now() or self._is_deletion_due()):
             self._is_busy = True

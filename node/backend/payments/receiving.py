@@ -612,9 +612,9 @@ class PaymentReceiver:
         known = frozenset(part.key for part in parts if part.is_stranded)
         return self._advance(row, receive.PartsWentOnChain(keys)) if keys != known else row
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Time out incomplete MPP sets and hold invoices near their expiry."""
-        self._expiry.sweep()
+        self._expiry.on_tick()
         tick = receive.CheckTimeouts(self._runtime.now(), self._htlcs.late_height)
         for payment_hash in list(self._waiting):
             row = self._doubted(self._stranded(self._open[payment_hash]))

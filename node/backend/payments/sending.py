@@ -420,7 +420,7 @@ class PaymentSender:
         await self._journal.stored()
         return found
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Check the payments' deadlines and pauses. Called twice a second."""
         timeout = send.CheckDeadline(self._runtime.now())
         for outgoing in list(self._running.values()):

@@ -58,7 +58,7 @@ class PeerBootstrap:
         board = self._switchboard
         return bool(board.links) and not any(peer.session for peer in board.peers.values())
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         now_s = self._runtime.monotonic()
         if not self._is_alone():
             self._alone_since_s = None

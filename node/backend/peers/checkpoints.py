@@ -115,7 +115,7 @@ class SessionCheckpoints:
         if self._stored.pop(node_id, None) is not None:
             self._journal.write(SESSIONS.delete, node_id)
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Also write the checkpoints that are worth no commit of their own: of new sessions, and of strangers."""
         if self._moved:
             self._due = True

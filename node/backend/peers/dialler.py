@@ -138,7 +138,7 @@ class Dialler:
         plan = self._plans.get(node_id)
         return "" if plan is None else plan.failure
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Dial the offline peers whose retry is due. Called about twice a second."""
         if not self._enabled():
             self._channels.gone.clear()

@@ -97,9 +97,9 @@ class OnionMessenger:
             for first in self.ways.introduction_nodes(count, lasting=lasting, hidden=hidden)
         )
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         for rates in (self._budget.peers, self._onward, self._echoes):
-            rates.sweep(self._runtime.monotonic())
+            rates.on_tick(self._runtime.monotonic())
 
     # sending
 

@@ -347,9 +347,9 @@ class Switchboard:
                 return
             await asyncio.sleep(REST_INTERVAL_S)
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Give up on held sessions whose frontend has not returned in time."""
-        self._checkpoints.sweep()
+        self._checkpoints.on_tick()
         self._dispatcher.reset_links()
         now_s = self._runtime.monotonic()
         self._spares.expire(now_s)

@@ -78,7 +78,7 @@ class PeerStorageServer:
             self._blobs[node_id], self._size = blob, size  # bolt1.peer_storage.newest
             self._unwritten[node_id] = None
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Write a few new blobs and, at each block, expire those of peers without channels."""
         for node_id in list(self._unwritten)[:WRITES_AT_ONCE]:
             del self._unwritten[node_id]

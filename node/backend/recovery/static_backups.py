@@ -337,7 +337,7 @@ class StaticBackupWriter:
 
     # peers
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Retry a failed write, and send the backup to peers that lack it."""
         now_s = self._runtime.monotonic()
         if now_s < self._looked_s + LOOK_S:

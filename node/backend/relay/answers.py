@@ -14,7 +14,7 @@ from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.payment.relay import INVALID_ONION_BLINDING
 from node.wire.bolt4 import InvalidOnionBlinding
 
-MAX_DELAY_SWEEPS = 3  # of half a second each: delays a failure at the introduction node
+MAX_DELAY_TICKS = 3  # of half a second each: delays a failure at the introduction node
 
 
 class ReceivedHtlcAccess(Protocol):
@@ -43,7 +43,7 @@ class HtlcResponder:
         self._now = now
         self._node_secret = node_secret
         self._arrivals: dict[HtlcKey, HtlcArrival] = {}
-        self._delayed: dict[HtlcKey, int] = {}  # sweeps until the failure is sent
+        self._delayed: dict[HtlcKey, int] = {}  # ticks until the failure is sent
 
     @property
     def delayed(self) -> Collection[HtlcKey]:
@@ -110,17 +110,17 @@ class HtlcResponder:
         # bolt2.removal.our_blinded_payload
         reason = fail_htlc(key, secret, InvalidOnionBlinding(arrival.blinded_onion_hash)).reason
         # bolt2.removal.our_blinded_delay
-        self._delayed.setdefault(key, 1 + hmac_sha256(self._node_secret, secret)[0] % MAX_DELAY_SWEEPS)
+        self._delayed.setdefault(key, 1 + hmac_sha256(self._node_secret, secret)[0] % MAX_DELAY_TICKS)
         return ev.Fail(
             key.htlc_id, reason, attribute(secret, 0, None, wrap_failure(secret, reason)), is_withheld=True
         )
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Send the failures whose delay is over. They are stored already: a reconnection or a restart sends them too."""
         delayed, self._delayed = self._delayed, {}
-        for key, sweeps in delayed.items():
-            if sweeps > 1:
-                self._delayed[key] = sweeps - 1
+        for key, ticks in delayed.items():
+            if ticks > 1:
+                self._delayed[key] = ticks - 1
             else:
                 self._htlcs.answer(key, ev.SendWithheldFailure(key.htlc_id))
 

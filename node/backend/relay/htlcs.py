@@ -344,9 +344,9 @@ class HtlcSwitch:
         self._decide_waiting()
         self.provider.usable(record)
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Periodically stop waiting for peers that did not reconnect."""
-        self._answers.sweep()
+        self._answers.on_tick()
         for record in list(self._unconfirmed):
             self._decide_confirmed(record)
         self._decide_waiting()

@@ -90,7 +90,7 @@ class TowerClient:
         with suppress(TimeoutError):
             async with asyncio.timeout(FLUSH_S):
                 while flush and any(each.backlog and not each.failure for each in self.by_key.values()):
-                    self.sweep()
+                    self.on_tick()
                     await asyncio.sleep(FLUSH_POLL_S)
         for tower in self.by_key.values():
             tower.stop()
@@ -245,12 +245,12 @@ class TowerClient:
 
     # timers
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         for tower in self.by_key.values():
             tower.limit_backlog(self.dialler.config.towers.max_backlog)
             if self._has_closes:
                 tower.find_obsolete()
-            tower.sweep()
+            tower.on_tick()
         self._has_closes = False
 
     def beat(self) -> None:

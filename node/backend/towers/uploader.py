@@ -106,7 +106,7 @@ class TowerUploader:
         self._task, self._is_synced = None, False
         self._hang_up()
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Send what has gathered since the last call. Batches cost much less than single states."""
         now_s = self._runtime.monotonic()
         if not self.backlog:

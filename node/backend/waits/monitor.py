@@ -79,7 +79,7 @@ class WaitMonitor:
     def overdue_counts(self) -> Counter[WaitKind]:
         return Counter(each.waiting.wait for each in self.overdue)
 
-    async def sweep(self) -> None:
+    async def on_tick(self) -> None:
         await self.update()
         self._reconnect_late()
 

@@ -155,7 +155,7 @@ class MutualTls:
         self._live[transport] = member
         return member
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         """Reload changed files, and apply them to open connections too. Called once a second."""
         self._reread()
         self._warn_of_expiry()

@@ -7,12 +7,12 @@ import pytest
 
 from node.backend import lifecycle
 
-STEPS = ("load", "restored", "resume", "sweep", "beat")
+STEPS = ("load", "restored", "resume", "on_tick", "beat")
 NOT_STEPS = {
     "membership.load",  # in the constructor
     "circuits.load",  # by htlcs
     "intercepting.resume",  # of one HTLC
-    "checkpoints.sweep",  # by the switchboard
+    "checkpoints.on_tick",  # by the switchboard
 }
 
 

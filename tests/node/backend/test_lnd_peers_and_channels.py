@@ -78,7 +78,7 @@ async def test_only_a_permanent_peer_is_redialled_until_it_is_disconnected(rig, 
         """How many there have been, after the longest pause."""
         for _ in range(2):
             rig.bench.runtime.time_s += 2 * MAX_PAUSE_S
-            dialler.sweep()
+            dialler.on_tick()
             await rig.bench.settle()
             for frontend, dial in dials():
                 frontend.tell(DialFailed(dial.dial, "refused"))

@@ -124,11 +124,11 @@ async def test_nested_segwit_and_taproot_inputs_fund_a_channel_and_legacy_ones_d
 async def test_an_open_that_ended_leaves_nothing_and_publishes_nothing(bench, ledger, ending, says):
     opened = await begin(bench, 2, timeout_s=300)
     bench.runtime.time_s += 299
-    bench.backend.openings.sweep()
+    bench.backend.openings.on_tick()
     assert await ask(bench, "psbtopens") == [opened]
     if ending == "timeout":
         bench.runtime.time_s += 1
-        bench.backend.openings.sweep()
+        bench.backend.openings.on_tick()
     elif ending == "cancel":
         await ask(bench, "cancelpsbt", open_id=opened["open_id"])
     else:

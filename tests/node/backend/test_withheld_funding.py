@@ -255,7 +255,7 @@ async def test_a_withheld_funding_that_another_broadcasts_is_looked_after_from_t
     _, tx = await withheld(rig)
     rig.ledger.rpc("sendrawtransaction", tx.hex())
     chain = rig.bench.backend.chain
-    chain.unbroadcast.sweep(rig.bench.backend.openings.external)
+    chain.unbroadcast.on_tick(rig.bench.backend.openings.external)
     await rig.bench.until(lambda: chain.publisher.unconfirmed_fundings() == [tx])
     await rig.restart()
     assert not rig.bench.backend.chain.fundings.withheld

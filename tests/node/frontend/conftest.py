@@ -10,12 +10,12 @@ from lnsim.scenario.graph_generator import generate
 from node.frontend import frontend
 from node.gossip.graph import Delta
 
-SWEEP_S = 0.02
+TICK_S = 0.02
 
 
 @pytest.fixture
 async def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Site]:
-    monkeypatch.setattr(frontend, "SWEEP_INTERVAL_S", SWEEP_S)
+    monkeypatch.setattr(frontend, "TICK_INTERVAL_S", TICK_S)
     built = Site(str(tmp_path / "link.sock"))
     yield built
     await built.stop()

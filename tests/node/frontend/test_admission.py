@@ -125,7 +125,7 @@ def test_addresses_that_are_gone_are_forgotten_and_never_too_many_kept(monkeypat
         assert door.enter(address, 0) == ""
         door.leave(address, shaking=True)
     assert len(door._sources) == 50
-    door.sweep(60)
+    door.on_tick(60)
     assert not door._sources
     assert MAX_TRACKED == 100_000
 
@@ -148,9 +148,9 @@ def test_a_peer_has_its_burst_then_its_rate_also_after_a_reconnect() -> None:
     assert not budget.allows(b"a", 1)
     assert budget.allows(b"b", 1)
     assert budget.allows(b"a", 2.1)
-    budget.sweep(3)
+    budget.on_tick(3)
     assert not budget.allows(b"a", 0)
-    budget.sweep(60)
+    budget.on_tick(60)
     assert budget.served == 1_200
 
 

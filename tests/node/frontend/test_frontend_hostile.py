@@ -163,7 +163,7 @@ async def test_private_updates_count_against_the_credit_too(site: Site):
 
 
 async def test_peers_that_do_not_read_take_nobodys_turn(site: Site, small, monkeypatch):
-    monkeypatch.setattr("node.frontend.gossip.MAX_FLUSHES_PER_SWEEP", 1)
+    monkeypatch.setattr("node.frontend.gossip.MAX_FLUSHES_PER_TICK", 1)
     site.backend.limits = replace(site.backend.limits, flush_interval_s=0.01)
     frontend = await site.open()
     _, ready = await site.peer("stuck")
@@ -201,7 +201,7 @@ def test_random_messages_close_the_connection_at_worst(messages, initialized):
             connection.data_received(peer.encrypt([INIT]))
         for message in messages:
             connection.data_received(peer.encrypt([message]))
-        frontend.gossip.sweep()
+        frontend.gossip.on_tick()
         await asyncio.sleep(0)
         assert connection.ended == socket.closed
 

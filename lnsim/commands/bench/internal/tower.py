@@ -124,7 +124,7 @@ def _unused_ms(directory: Path, forwards_per_s: float, rounds: int = 10_000) -> 
         towers = TowerClient(runtime, journal, store, channels, dialler, bytes, dict)
         check_s, tick_s, beat_s = (
             timeit(each, timer=time.process_time, number=rounds) / rounds
-            for each in (lambda: channels.on_revoked is not None, towers.sweep, towers.beat)
+            for each in (lambda: channels.on_revoked is not None, towers.on_tick, towers.beat)
         )
     return (EVENTS_PER_FORWARD * check_s + (2 * tick_s + beat_s) / forwards_per_s) * 1_000
 

@@ -117,7 +117,7 @@ class StressTester:
             self.limit.wallet_sat = self._reserve.wallet_sat or 0  # until the next sweep
             self.limit.resume()
 
-    def sweep(self, height: int) -> None:
+    def on_tick(self, height: int) -> None:
         if self._runtime.monotonic() >= self.due_s:
             self.due_s = float("inf")
             self._runtime.spawn(self._refresh(height), "stress")

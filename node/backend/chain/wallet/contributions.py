@@ -102,7 +102,7 @@ class Contributions:
         self._selected.pop(record, None)
         self._update()
 
-    def sweep(self) -> None:
+    def on_tick(self) -> None:
         now_s = self._runtime.monotonic()
         for record in [each for each, selection in self._selected.items() if selection.until_s < now_s]:
             log.warning("contribution_expired", channel=record.channel.channel_id.hex())
@@ -110,7 +110,7 @@ class Contributions:
 
     def _update(self) -> None:
         self._reserve_inputs()
-        self._fundings.sweep()
+        self._fundings.retry_unlocks()
 
     def _reserve_inputs(self) -> None:
         selected = {

@@ -163,7 +163,7 @@ class WalletFunder:
         """Whether UTXOs may be locked that nothing needs."""
         return self._notes.before is not None or not self._notes.ours <= self._reserved
 
-    def sweep(self) -> None:
+    def retry_unlocks(self) -> None:
         """At the start and at every block: retry unlocking the UTXOs that nothing needs."""
         if self._is_due and not self._one.locked():
             self._runtime.spawn(self._tidy(), "unlock")
@@ -503,7 +503,7 @@ class WalletFunder:
     def claiming(self, coins: frozenset[Outpoint]) -> None:
         """Set the UTXOs that sweeps and fee bumps use now. Earlier ones are released."""
         self._claiming = coins
-        self.sweep()
+        self.retry_unlocks()
 
     def release(self, tx: bytes) -> None:
         """Release the UTXOs of a funding that will never be published."""

@@ -53,7 +53,7 @@ class UnbroadcastFundings:
     def caught_up(self, tip: bytes, unread: Collection[object]) -> None:
         self._read_tip, self._unread = tip, unread
 
-    def sweep(self, opens: PsbtFundingFlows) -> None:
+    def on_tick(self, opens: PsbtFundingFlows) -> None:
         """Take over the withheld fundings that others have broadcast, to rebroadcast them and watch their inputs."""
         if not self._is_adopting and self._signed():
             self._is_adopting = True

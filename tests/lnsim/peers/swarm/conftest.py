@@ -5,12 +5,12 @@ from swarm_site import Site
 
 from node.frontend import frontend
 
-SWEEP_S = 0.02
+TICK_S = 0.02
 
 
 @pytest.fixture
 async def site(tmp_path, monkeypatch):
-    monkeypatch.setattr(frontend, "SWEEP_INTERVAL_S", SWEEP_S)
+    monkeypatch.setattr(frontend, "TICK_INTERVAL_S", TICK_S)
     built = Site(tmp_path)
     yield built
     await built.stop()

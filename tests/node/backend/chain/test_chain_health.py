@@ -126,15 +126,15 @@ def test_a_start_does_not_make_an_old_tip_new():
 
 def test_the_log_says_what_has_changed_and_only_then(capsys):
     alarm = Alarm()
-    alarm.health.sweep()
+    alarm.health.on_tick()
     assert capsys.readouterr().out == ""
     alarm.clock.time_s = MAX_BLOCK_GAP_S + 61
     for _ in range(3):
-        alarm.health.sweep()
+        alarm.health.on_tick()
         alarm.clock.time_s += 60
     said = capsys.readouterr().out
     assert said.count("chain_trouble") == 1
     assert "no block came for 121 minutes" in said
     alarm.health.note_block()
-    alarm.health.sweep()
+    alarm.health.on_tick()
     assert "chain_well" in capsys.readouterr().out

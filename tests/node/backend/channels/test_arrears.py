@@ -48,14 +48,14 @@ async def test_what_a_mute_peer_never_committed_to_is_failed_upstream(bench, roa
     await road.forward(b"stuck")
     assert [h.state for h in road.channel(road.bob).offered.values()] == [UpdateState.ADD_SENT]
 
-    await bench.backend.waits.sweep()
+    await bench.backend.waits.on_tick()
     bench.runtime.time_s += 50
-    await bench.backend.waits.sweep()
+    await bench.backend.waits.on_tick()
     await bench.settle()
     assert road.alice.channel.offered, "he may still be slow"
 
     bench.runtime.time_s += 10
-    await bench.backend.waits.sweep()
+    await bench.backend.waits.on_tick()
     await bench.settle()
     assert len(road.alice.told(fx.HtlcFailed)) == 1
     assert bench.backend.switchboard.session_of(road.bob.node_id) is None
@@ -71,10 +71,10 @@ async def test_a_payment_through_a_mute_peer_ends(bench, road):
     )
     await bench.settle()
     for _ in range(2):
-        await bench.backend.waits.sweep()
+        await bench.backend.waits.on_tick()
         bench.runtime.time_s += 60
-    await bench.backend.waits.sweep()
-    bench.backend.sending.sweep()
+    await bench.backend.waits.on_tick()
+    bench.backend.sending.on_tick()
     await bench.until(paying.done)
 
     assert paying.result()["status"] == "failed"

@@ -159,7 +159,7 @@ def test_a_peer_that_falls_silent_holds_our_utxos_for_a_minute():
     async def story():
         town, alice, bob = await started()
         alice.backend.chain.contributions.run = lambda *_: None
-        alice.backend.openings.dual.sweep = lambda: None
+        alice.backend.openings.dual.on_tick = lambda: None
         opening = asyncio.ensure_future(alice.ask("open", node_id=bob.node_id, funding_sat=1_000_000))
         await elapse(1)
         alice.backend.channels.apply = lambda *_: ()

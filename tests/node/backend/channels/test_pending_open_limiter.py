@@ -67,7 +67,7 @@ async def patience(bench):
         GRACE_S,
     ):  # the backend may have looked before, halfway through
         bench.runtime.time_s += step_s
-        bench.backend.openings.sweep()
+        bench.backend.openings.on_tick()
         await bench.settle()
 
 

@@ -35,7 +35,7 @@ async def test_history_is_deleted_when_nothing_can_come_back(chain, tmp_path) ->
     assert kept(bench.backend.store) == before, "a reorganisation may bring it back"
     await mine(bench, IRREVOCABLE_BLOCKS)
     assert record.channel.phase is ChannelLifecycle.CLOSED
-    bench.backend.past.sweep()
+    bench.backend.past.on_tick()
     await bench.settle()
     assert kept(bench.backend.store) == before // 2, "Bob's channel goes on"
     await bench.drop()
@@ -58,12 +58,12 @@ async def test_nothing_in_memory_names_a_public_channel_that_is_history(chain, t
         ]
 
     await close(bench, peer)
-    await bench.backend.announcer.sweep()
+    await bench.backend.announcer.on_tick()
     assert naming_it()
     await mine(bench, 144 + 2)
     await mine(bench, IRREVOCABLE_BLOCKS)
     assert record.channel.phase is ChannelLifecycle.CLOSED
-    bench.backend.past.sweep()
+    bench.backend.past.on_tick()
     await bench.settle()
     assert naming_it() == []
     await bench.drop()
@@ -82,12 +82,12 @@ async def test_a_long_history_goes_step_by_step_over_restarts(chain, tmp_path, m
         begun.load(store)
         left = []
         for _ in range(2):
-            begun.sweep()
+            begun.on_tick()
             await bench.settle()
             left.append(kept(store))
     assert left == [50, 50]
-    begun.sweep()
-    begun.sweep()
+    begun.on_tick()
+    begun.on_tick()
     await bench.settle()
     assert kept(store) == 35
     await bench.drop()

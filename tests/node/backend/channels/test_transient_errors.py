@@ -35,7 +35,7 @@ async def come_back(road, peer):
 
 async def wait(road, seconds):
     road.bench.runtime.time_s += seconds
-    road.bench.backend.switchboard.sweep()
+    road.bench.backend.switchboard.on_tick()
     await road.bench.settle()
 
 

@@ -102,7 +102,7 @@ class World:
     async def after(self, seconds: float) -> list[list[str]]:
         """All that was said until then."""
         self.now_s += seconds
-        await self.announcer.sweep()
+        await self.announcer.on_tick()
         await asyncio.gather(*self.tasks)
         return self.said
 

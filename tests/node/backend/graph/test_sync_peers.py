@@ -123,7 +123,7 @@ async def test_a_node_whose_sources_have_left_listens_to_others(chain, tmp_path)
     for session in here[:SYNC_PEERS]:
         session.state = SessionState.ENDED
     for _ in range(3):
-        gossip.sweep()
+        gossip.on_tick()
     assert sorted(frontend.asked) == [SYNC_PEERS, SYNC_PEERS + 1]
     bench.backend.graph.channels = {}
     await bench.drop()

@@ -56,11 +56,11 @@ async def invoice_of(world, protocol):
 
 
 async def go_on(world):
-    """The clock stands still here, so the sweeps are ours."""
+    """The clock stands still here, so the ticks are ours."""
     for _ in range(2):
         await world.quiet()
         if not world["B"].is_dead:
-            world["B"].backend.lsp.sweep()
+            world["B"].backend.lsp.on_tick()
     await world.quiet()
 
 

@@ -47,7 +47,7 @@ async def lnd_tower_info(cluster):
 
 
 async def test_the_backend_follows_a_member_tower(cluster, monkeypatch):
-    monkeypatch.setattr("node.backend.backend.SWEEP_INTERVAL_S", 0.02)
+    monkeypatch.setattr("node.backend.backend.TICK_INTERVAL_S", 0.02)
     token, ports = await cluster.token("tower"), MemberPorts(tower=free_port())
     joined = await asyncio.to_thread(join, token, cluster.directory / "t1", "t1", "", ports)
     assert (joined.seed, set(joined.settings)) == ("", {"cluster", "listen"})

@@ -137,7 +137,7 @@ def test_a_running_process_warns_once_a_day_before_its_certificate_expires(ca):
     now_s = running.expires_s - 3.5 * tls.DAY_S
     with capture_logs() as lines:
         for _ in range(6):
-            running.sweep()
+            running.on_tick()
             now_s += tls.DAY_S / 2
     assert [line["days"] for line in lines] == [3, 2, 1]
 

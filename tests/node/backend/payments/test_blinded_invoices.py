@@ -129,7 +129,7 @@ async def test_what_is_refused_leaves_nothing_behind(road):
 
     await pay(road, issued, road.alice, AMOUNT_MSAT // 2)
     road.bench.runtime.time_s += MPP_TIMEOUT_S
-    receiving.sweep()
+    receiving.on_tick()
     road.bench.runtime.time_s += 600
     await pay(road, issued, road.alice)
     assert (outcomes(road.alice), kept(road)) == ((0, 7), (0, 0))

@@ -152,7 +152,7 @@ async def test_a_held_set_outlives_a_restart_its_invoice_and_the_final_delta(sta
     stage.bench.runtime.time_s += 10_000
     await stage.connect()
     assert (await stage.see())["state"] == "held"
-    stage.bench.backend.receiving.sweep()
+    stage.bench.backend.receiving.on_tick()
     await ask(stage.bench, "settle", preimage=PREIMAGE.hex())
     stage.check(paid=True)
 
@@ -164,9 +164,9 @@ async def test_what_is_held_goes_back_before_it_endangers_the_channel(stage):
     stage.bench.chain.mine(EXPIRY_BLOCKS - LAST_CLAIM_BLOCKS)
     backend = stage.bench.backend
     await stage.bench.until(lambda: backend.htlcs.height == release_height)
-    with pytest.raises(Refused, match=r"too late|is cancelled"):  # the sweep's timer may have come first
+    with pytest.raises(Refused, match=r"too late|is cancelled"):  # the timer may have come first
         await ask(stage.bench, "settle", preimage=PREIMAGE.hex())
-    backend.receiving.sweep()
+    backend.receiving.on_tick()
     await stage.bench.settle()
     assert (await stage.see())["state"] == "cancelled"
     stage.check(paid=False)

@@ -90,9 +90,9 @@ async def listed(bench, state):
     return [each["description"] for each in await ask(bench, "invoices", state=state)]
 
 
-async def swept(bench, condition):
+async def tick_until(bench, condition):
     def is_so():
-        bench.backend.receiving.sweep()
+        bench.backend.receiving.on_tick()
         return condition()
 
     await bench.until(is_so)
@@ -106,7 +106,7 @@ async def test_an_expired_invoice_changes_state_sends_an_event_and_leaves_memory
     await anext(events)
     bench.runtime.time_s += 11
     assert await listed(bench, "open") == ["late"]
-    await swept(bench, lambda: len(bench.backend.receiving.unsettled()) == 1)
+    await tick_until(bench, lambda: len(bench.backend.receiving.unsettled()) == 1)
     event = await anext(events)
     assert (event["description"], event["state"], event["expired"]) == ("soon", "expired", True)
     assert [await listed(bench, state) for state in ("expired", "cancelled")] == [["soon"], ["void"]]
@@ -129,9 +129,9 @@ async def test_invoices_from_before_a_restart_expire_and_are_deleted_in_time(cha
     def stored():
         return sorted(bool(row.expired_s) for row in INVOICES.all.read(bench.backend.store))
 
-    await swept(bench, lambda: stored() == [False, *[True] * 5])
+    await tick_until(bench, lambda: stored() == [False, *[True] * 5])
     bench.runtime.time_s += 150
-    await swept(bench, lambda: len(stored()) == 3)
+    await tick_until(bench, lambda: len(stored()) == 3)
     assert await listed(bench, None) == ["open", "4", "3"]
     assert not bench.runtime.failures
     await bench.drop()

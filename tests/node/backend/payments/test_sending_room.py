@@ -29,7 +29,7 @@ async def test_a_waiting_payment_keeps_its_deadline():
     node = Node(slots=0)
     running = await node.pay(1)
     node.runtime.now_s = DEADLINE_S
-    node.sending.sweep()
+    node.sending.on_tick()
     payment, result = await running
     assert payment.phase is OutgoingPhase.FAILED
     assert result.preimage is None

@@ -70,7 +70,7 @@ async def test_settle_reports_only_the_parts_on_open_channels(shop):
     await shop.pay(shop.bob, TOTAL_MSAT - MOST_MSAT)
     assert (await shop.see())["held_msat"] == TOTAL_MSAT
     await shop.close(shop.alice)
-    shop.bench.backend.receiving.sweep()
+    shop.bench.backend.receiving.on_tick()
     seen = await shop.see()
     assert (seen["state"], seen["held_msat"], seen["stranded_msat"]) == ("held", 4_000_000, MOST_MSAT)
 

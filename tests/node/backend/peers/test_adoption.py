@@ -139,7 +139,7 @@ async def act(world, orders, what, which):
             await (world[which].stop() if what == "stop" else _kill(world[which]))
             await world[which].start()
         case "sweep":
-            world[which].backend.checkpoints.sweep()
+            world[which].backend.checkpoints.on_tick()
         case _:
             orders.append(await order(world, *what, which, True))
             start_paying(world, orders[-1:])

@@ -97,11 +97,11 @@ async def test_a_new_node_finds_its_peers_and_says_why_it_cannot(tmp_path):
         bootstrap = node.backend.bootstrap
 
         async def has_failed():
-            bootstrap.sweep()
+            bootstrap.on_tick()
             return "none of its nodes answers" in bootstrap.failure
 
         async def has_peer():
-            bootstrap.sweep()
+            bootstrap.on_tick()
             return (await node.commands.getinfo())["peers"] and not bootstrap._is_running
 
         await node.commands.setconfig(

@@ -124,7 +124,7 @@ def test_every_stored_checkpoint_matches_the_stored_channels(steps) -> None:
     world = World()
     for step in steps:
         if step == "sweep":
-            world.checkpoints.sweep()
+            world.checkpoints.on_tick()
         elif step == "commit":
             world.commit()
             world.check()
@@ -162,7 +162,7 @@ def test_what_changes_no_channel_is_written_when_it_is_due() -> None:
     world = World()
     world.commit()
     assert world.journal.row is None, "nothing is synced for this alone"
-    world.checkpoints.sweep()
+    world.checkpoints.on_tick()
     world.commit()
     assert world.journal.row == SessionCheckpoint("f1", 7, 0, 0)
 
@@ -179,13 +179,13 @@ def test_only_the_message_of_a_peer_with_channels_is_worth_a_commit(has_channels
 
 def test_a_session_that_is_over_leaves_no_row_and_an_older_one_moves_nothing() -> None:
     world = World()
-    world.checkpoints.sweep()
+    world.checkpoints.on_tick()
     world.commit()
     newer = Session(Link(), 8, "", 0.0, 1_000)
     newer.node_id = PEER
     world.checkpoints.begin(newer)
     world.checkpoints.moved(world.session)
-    world.checkpoints.sweep()
+    world.checkpoints.on_tick()
     world.commit()
     assert world.journal.row == SessionCheckpoint("f1", 8, 0, 0)
     world.checkpoints.forget(PEER)
@@ -199,6 +199,6 @@ def test_the_counts_of_a_held_session_stand_still() -> None:
     world.checkpoints.hold(world.session)
     world.session.receive_window.sequence = 4
     world.checkpoints.moved(world.session)
-    world.checkpoints.sweep()
+    world.checkpoints.on_tick()
     world.commit()
     assert world.journal.row == world.checkpoints.of(PEER) == SessionCheckpoint("f1", 7, 3, 0)

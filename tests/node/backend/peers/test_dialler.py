@@ -76,12 +76,12 @@ class World:
         if not self.answers:
             raise Refused("nobody there")
 
-    async def sweeps(self, count: int) -> list[str]:
+    async def ticks(self, count: int) -> list[str]:
         for _ in range(count):
             self.now_s += 1_000
-            self.dialler.sweep()  # makes its plan
+            self.dialler.on_tick()  # makes its plan
             self.now_s += 1_000
-            self.dialler.sweep()
+            self.dialler.on_tick()
             await asyncio.gather(*self.tasks)
         return self.dialled
 
@@ -103,7 +103,7 @@ class World:
 async def test_only_reachable_addresses_are_dialled_direct_ones_first(reaches, dialling, order):
     world = World(reaches, dialling)
     assert world.dialler.addresses(PEER) == order
-    dialled = await world.sweeps(len(order))
+    dialled = await world.ticks(len(order))
     assert (dialled * 2)[: len(order)] == order
 
 
@@ -123,12 +123,12 @@ async def test_an_onion_address_that_worked_does_not_overtake_the_direct_ones():
 async def test_after_a_session_however_short_the_order_begins_anew():
     world = World(("ipv4", "onion", PROXIES), DialPolicy(SOCKS))
     world.answers = True
-    assert set(await world.sweeps(3)) == {V4}
+    assert set(await world.ticks(3)) == {V4}
 
 
 async def test_the_status_tells_why_the_last_dial_failed():
     world = World(("ipv4",), DialPolicy())
-    dialled = await world.sweeps(1)
+    dialled = await world.ticks(1)
     assert world.dialler.failure(PEER) == f"{dialled[-1]}: nobody there"
 
 
@@ -149,19 +149,19 @@ async def test_without_a_reachable_address_one_is_dialled_for_the_error():
 async def test_a_peer_whose_session_is_held_is_not_dialled_until_that_is_over():
     world = World(("ipv4",), DialPolicy())
     world.held = True
-    assert await world.sweeps(2) == []
+    assert await world.ticks(2) == []
     world.held = False
-    assert await world.sweeps(1) == [V4]
+    assert await world.ticks(1) == [V4]
 
 
 async def test_a_peer_that_answered_again_is_not_left_alone_for_long():
     """Its first session may end at once, before anybody has looked."""
     world = World(("ipv4",), DialPolicy())
-    await world.sweeps(10)
+    await world.ticks(10)
     world.answers = True
-    dials = len(await world.sweeps(1))
+    dials = len(await world.ticks(1))
     world.now_s += 1.5 * ANSWERED_PAUSE_S
-    world.dialler.sweep()
+    world.dialler.on_tick()
     await asyncio.gather(*world.tasks)
     assert len(world.dialled) == dials + 1
 
@@ -170,7 +170,7 @@ async def test_whom_we_had_dialled_is_dialled_again_at_once():
     world, peer = World(("ipv4",), DialPolicy()), TrackedPeer(PEER)
     world.peer = lambda _node_id: peer
     peer.dials_us = False
-    world.dialler.sweep()
+    world.dialler.on_tick()
     await asyncio.gather(*world.tasks)
     assert world.dialled == [V4]
 
@@ -180,7 +180,7 @@ async def test_who_dials_nobody_keeps_no_account_of_who_has_left():
     world = World(("ipv4",), DialPolicy())
     world.dialler._enabled = lambda: False
     world.channels.gone |= {b"%033d" % number: None for number in range(3)}
-    world.dialler.sweep()
+    world.dialler.on_tick()
     assert not world.channels.gone
 
 
@@ -189,13 +189,13 @@ async def test_of_very_many_peers_who_has_just_gone_comes_first_and_nobody_is_fo
     records = world.channels.by_peer.pop(PEER)
     world.channels.by_peer |= {b"%033d" % number: records for number in range(3 * MAX_LOOKED_AT)}
     world.channels.by_peer[PEER] = records
-    world.dialler.sweep()
+    world.dialler.on_tick()
     world.channels.gone[PEER] = None
-    world.dialler.sweep()
+    world.dialler.on_tick()
     world.now_s += 1
-    world.dialler.sweep()
+    world.dialler.on_tick()
     await asyncio.gather(*world.tasks)
     assert world.dialled == [V4]
     assert not world.channels.gone
 
-    assert len(await world.sweeps(2)) == 2
+    assert len(await world.ticks(2)) == 2

@@ -121,7 +121,7 @@ async def test_nobody_is_waited_for_longer_than_it_takes_a_frontend_to_come_back
     monkeypatch.setattr(switchboard, "CLOSED_TIMEOUT_S", 0.0)
     held = await lost(bench)
     assert held.channel.link is PeerConnectivity.HELD
-    bench.backend.switchboard.sweep()
+    bench.backend.switchboard.on_tick()
     await bench.settle()
     assert held.channel.link is PeerConnectivity.OFFLINE
     assert not (await present(held)).heard(lm.SessionsAdopted)
@@ -133,7 +133,7 @@ async def test_a_stop_may_take_longer_than_a_frontend_is_waited_for(bench, monke
     peer = bench.peer("idle")
     number = await bench.connect(peer, bench.frontend(protocol=2))
     await bench.backend.switchboard.rest()
-    bench.backend.switchboard.sweep()
+    bench.backend.switchboard.on_tick()
     await bench.settle()
     await bench.drop()
     await bench.start()

@@ -347,10 +347,10 @@ async def test_who_opens_a_channel_and_says_nothing_more_gives_up_its_place(benc
     frontend.message(number, codec.encode(open_channel(bench, peer)))
     await bench.settle()
     bench.runtime.time_s += WaitKind.FUNDING_CREATED.deadline.s - 1
-    bench.backend.openings.sweep()
+    bench.backend.openings.on_tick()
     assert len(bench.backend.channels.by_id) == 1
     bench.runtime.time_s += 2
-    bench.backend.openings.sweep()
+    bench.backend.openings.on_tick()
     await bench.settle()
     assert not bench.backend.channels.by_id
     assert isinstance(peer.heard[-1], bolt1.Error)

@@ -122,7 +122,7 @@ async def test_no_peers_raise_an_alarm_until_one_connects(chain, tmp_path):
     pass_for(core := CoreDouble(chain), "signet")
     bench = await Bench(tmp_path, core, network="signet").start()
     frontend = bench.frontend()
-    bench.backend.bootstrap.sweep()
+    bench.backend.bootstrap.on_tick()
     assert not list(network_alarms(bench.backend))
     bench.runtime.time_s += NO_PEERS_S
     ((text, *_),) = network_alarms(bench.backend)

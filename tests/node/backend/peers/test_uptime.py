@@ -65,7 +65,7 @@ async def test_an_absence_outlasts_a_restart_and_has_an_alarm(road, clock_error_
     await come_back(road, road.alice)
     assert await figures(road, road.bob) == (10 * DAY_S, 70 * DAY_S, 1, left_s)
     assert await figures(road, road.alice) == (70 * DAY_S, 70 * DAY_S, 0, road.bench.runtime.time_s)
-    await road.bench.backend.waits.sweep()
+    await road.bench.backend.waits.on_tick()
     (alarm,) = (alarm for alarm in await road.ask("alarms") if alarm["code"].startswith("peer_"))
     assert alarm["code"] == "peer_absent"
     assert alarm["text"].endswith(

@@ -49,8 +49,8 @@ class Place:
     async def pass_time(self) -> None:
         for _ in range(2):
             self.bench.runtime.time_s += PERIOD_S
-            self.bench.backend.recovery.peer_storage.sweep()
-            self.bench.backend.recovery.backups.sweep()
+            self.bench.backend.recovery.peer_storage.on_tick()
+            self.bench.backend.recovery.backups.on_tick()
             await self.bench.settle()
 
     def heard(self, kind: type) -> list:
@@ -202,10 +202,10 @@ async def test_what_a_peer_left_is_forgotten_two_weeks_after_its_last_channel(pl
     )
     await place.pass_time()
     depot.load(bench.backend.store)
-    depot.sweep()
+    depot.on_tick()
     bench.backend.channels.by_peer.clear()
     for expected in ([(0,)], [(10,)], []):
-        depot.sweep()
+        depot.on_tick()
         await bench.settle()
         assert bench.backend.store.rows(stored) == expected
 

@@ -200,7 +200,7 @@ async def test_a_forward_that_was_failed_back_is_not_paid_out(rig, how):
 
 async def end_interception(rig):
     for _ in range(2):
-        rig.bench.backend.intercepting.sweep()
+        rig.bench.backend.intercepting.on_tick()
         rig.bench.runtime.time_s += RETURN_S
     await rig.seen()
 
@@ -297,7 +297,7 @@ async def test_a_hold_invoice_of_a_stale_channel_is_neither_paid_nor_cancelled(r
     await restore(rig)
 
     async def assert_undecided():
-        rig.bench.backend.receiving.sweep()
+        rig.bench.backend.receiving.on_tick()
         for name, arguments in commands.items():
             with pytest.raises(Refused, match="stale"):
                 await rig.ask(name, **arguments)
@@ -323,7 +323,7 @@ async def test_a_hold_invoice_of_a_stale_channel_is_neither_paid_nor_cancelled(r
 async def test_a_hold_invoice_can_be_settled_once_its_peer_confirms_the_copy(rig):
     await hold(rig)
     await restore(rig)
-    rig.bench.backend.receiving.sweep()
+    rig.bench.backend.receiving.on_tick()
     await rig.meet(rig.alice)
     told = await rig.ask("settle", preimage=SECRET.hex())
     assert (told["paid"], told["received_msat"]) == (True, 300_000_000)
@@ -353,7 +353,7 @@ async def test_a_payment_that_settled_after_the_copy_stays_pending(rig):
     await rig.bench.until(lambda: not rig.bench.backend.channels.by_id)
     await rig.restart()
     rig.bench.runtime.time_s += 86_400
-    rig.bench.backend.sending.sweep()
+    rig.bench.backend.sending.on_tick()
     assert (await rig.ask("payment", payment_hash=HASH))["status"] not in ("failed", "settled")
 
 
@@ -403,7 +403,7 @@ async def test_an_htlc_that_is_unsigned_in_the_copy_is_dropped_only_on_the_peers
 
     await restore(rig)
     rig.bench.runtime.time_s += 86_400
-    rig.bench.backend.sending.sweep()
+    rig.bench.backend.sending.on_tick()
     assert (await rig.ask("payment", payment_hash=HASH))["status"] != "failed"
     await rig.meet(bob)
     assert ((await rig.ask("payment", payment_hash=HASH))["status"] == "failed") is not was_signed
@@ -421,7 +421,7 @@ async def test_a_dropped_part_may_have_been_retried_in_a_channel_that_is_stale(r
     await rig.meet(rig.bob)
     assert len(rig.bob.receives) == 1, "only the signed one"
     rig.bench.runtime.time_s += 86_400
-    rig.bench.backend.sending.sweep()
+    rig.bench.backend.sending.on_tick()
     assert (await rig.ask("payment", payment_hash=HASH))["status"] == "running"
     for each in paying:
         each.cancel()
@@ -440,7 +440,7 @@ async def test_a_payment_without_an_htlc_in_the_copy_is_neither_sent_again_nor_f
     await rig.restart()
     await rig.meet(rig.bob)
     rig.bench.runtime.time_s += 86_400
-    rig.bench.backend.sending.sweep()
+    rig.bench.backend.sending.on_tick()
     assert (await rig.ask("payment", payment_hash=HASH))["status"] == "running"
     assert not rig.bob.receives
 
@@ -452,7 +452,7 @@ async def test_a_hold_invoice_of_a_snapshot_does_not_time_out_before_the_peer_is
     expiry = rig.channel(rig.alice).received[0].cltv_expiry
     await rig.ask("settle", preimage=SECRET.hex())
     await roll_back(rig, lambda: rig.ledger.mine(expiry - rig.height))
-    rig.bench.backend.receiving.sweep()
+    rig.bench.backend.receiving.on_tick()
     await rig.meet(rig.alice)
-    rig.bench.backend.receiving.sweep()
+    rig.bench.backend.receiving.on_tick()
     assert (await rig.ask("received", payment_hash=HASH))["state"] == "held"

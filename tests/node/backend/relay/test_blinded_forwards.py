@@ -140,12 +140,12 @@ async def test_the_introduction_node_delays_a_failure_and_never_loses_it(road, r
     payer = Payer(road, is_inside=False)
     await payer.send()
     answers = road.bench.backend.htlcs._answers
-    answers.sweep, sweep = lambda: None, answers.sweep
+    answers.on_tick, on_tick = lambda: None, answers.on_tick
     road.bob.do(road.bob.half, ev.FailMalformed(0, bytes(32), InvalidOnionBlinding.number))
     await road.bench.settle()
     # bolt2.removal.our_blinded_delay
     assert not any(isinstance(message, bolt2.UpdateFailHtlc) for message in road.alice.heard)
-    answers.sweep = sweep
+    answers.on_tick = on_tick
     if restarts:
         await road.restart()
     await payer.assert_failed_blindly()

@@ -42,7 +42,7 @@ async def test_a_waiting_forward_fails_if_the_peer_stays_offline(bench) -> None:
     forward(bench, PREIMAGE)
     await bench.settle()
     bench.runtime.time_s += EXPECTED_S
-    bench.backend.htlcs.sweep()
+    bench.backend.htlcs.on_tick()
     await bench.settle()
     assert alice.told(fx.HtlcFailed)
 
@@ -89,7 +89,7 @@ async def test_no_session_goes_on_from_before_what_is_stored_with_a_forward(benc
     bench.frontends[1].lose()
     forward(bench, PREIMAGE)
     await bench.settle()
-    bench.backend.checkpoints.sweep()
+    bench.backend.checkpoints.on_tick()
     await bench.settle()
     assert sessions(bench) == [(alice.node_id,)]
 

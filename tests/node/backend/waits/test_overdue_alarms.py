@@ -138,7 +138,7 @@ async def test_an_order_that_is_never_deleted(line):
 async def test_a_jit_payment_and_its_order_whose_funding_bitcoind_rejects(line):
     invoice = await line.jit_invoice()
     rpc(line.chain, "setmempoolminfee", "0.0003")
-    with without(line.lsp, "sweep"):
+    with without(line.lsp, "on_tick"):
         paying = line.paying(invoice, timeout_s=1)
         await alarm_in_seconds(line, WaitKind.JIT_PAYMENT, invoice["payment_hash"])
         with shortened(WaitKind.ORDER_FUNDING):
@@ -170,7 +170,7 @@ async def test_an_unpaid_channel_that_is_never_force_closed(line):
     assert (await line.paying(invoice, timeout_s=1))["status"] == "failed"
     await line.leave("carol")
     await listed(line, WaitKind.ORDER_CLOSE)
-    with without(line.lsp, "sweep"), shortened(WaitKind.ORDER_CLOSE, alarm=WaitLimit(blocks=3)):
+    with without(line.lsp, "on_tick"), shortened(WaitKind.ORDER_CLOSE, alarm=WaitLimit(blocks=3)):
         await alarm_at_height(line, WaitKind.ORDER_CLOSE, await order_id(line), line.chain.chain.height + 3)
 
 
@@ -184,7 +184,7 @@ async def test_a_forward_that_is_held_for_an_offline_client(line):
     await elapse(1)
     await line.leave("carol")
     await elapse(EXPECTED_S + 1)
-    with without(line.lsp, "sweep"):
+    with without(line.lsp, "on_tick"):
         paying = line.paying(invoice, timeout_s=1)
         await alarm_in_seconds(line, WaitKind.HELD_FORWARD, invoice["payment_hash"])
     assert (await paying)["status"] == "failed"
@@ -197,7 +197,7 @@ async def test_a_forward_that_an_interceptor_leaves_undecided(line):
     await elapse(1)
     invoice = await line["carol"].invoice(amount_msat=5_000_000)
     subject = invoice["payment_hash"]
-    with without(backend(line).intercepting, "sweep"):
+    with without(backend(line).intercepting, "on_tick"):
         async with aclosing(await line["bob"].intercept()) as told:
             await anext(told)
             paying = line.paying(invoice, timeout_s=1)
@@ -214,7 +214,7 @@ async def test_a_forward_that_an_interceptor_leaves_undecided(line):
 @with_an_lsp()
 async def test_a_hold_invoice_that_is_never_released(line):
     invoice = await line["bob"].invoice(amount_msat=5_000_000, hold=True, min_final_cltv_expiry_delta=36)
-    with without(backend(line).receiving, "sweep"):
+    with without(backend(line).receiving, "on_tick"):
         paying = line.paying(invoice, timeout_s=1)
         due_height = (await listed(line, WaitKind.HOLD_INVOICE))["due_height"]
         alarm = await alarm_at_height(line, WaitKind.HOLD_INVOICE, invoice["payment_hash"], due_height + 1)
@@ -230,7 +230,7 @@ async def test_an_mpp_set_that_stays_incomplete(line):
     hop = RouteHop(
         line.id("bob").hex(), channel["short_channel_id"], 5_000_000, line.chain.chain.height + 200
     )
-    with without(backend(line).receiving, "sweep"):
+    with without(backend(line).receiving, "on_tick"):
         await line["alice"].startpart(
             payment_hash=invoice["payment_hash"],
             hops=[hop],
@@ -247,7 +247,7 @@ async def test_an_mpp_set_that_stays_incomplete(line):
 @with_an_lsp()
 async def test_an_open_whose_psbt_never_comes(line):
     wanted = ChannelRequest(node_id=line.id("alice").hex(), funding_sat=200_000)
-    with without(backend(line).openings, "sweep"):
+    with without(backend(line).openings, "on_tick"):
         await line["bob"].openpsbt(channels=[wanted], timeout_s=3)
         await alarm_in_seconds(line, WaitKind.FUNDING_PSBT, (await listed(line, WaitKind.FUNDING_PSBT))["id"])
     await assert_over(line, WaitKind.FUNDING_PSBT)

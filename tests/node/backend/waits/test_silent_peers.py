@@ -47,10 +47,10 @@ async def reconnect(bench, peer) -> None:
 async def pass_time(bench, for_s: float, *redialling) -> list[float]:
     """When these peers were disconnected, counted from now. They come back at once."""
     began_s, times_s = bench.runtime.time_s, []
-    await bench.backend.waits.sweep()
+    await bench.backend.waits.on_tick()
     while bench.runtime.time_s < began_s + for_s:
         bench.runtime.time_s += STEP_S
-        await bench.backend.waits.sweep()
+        await bench.backend.waits.on_tick()
         for peer in redialling:
             if bench.backend.switchboard.session_of(peer.node_id) is None:
                 times_s.append(bench.runtime.time_s - began_s)
@@ -183,7 +183,7 @@ async def test_an_opener_has_the_ten_minutes_that_its_wallet_is_given(bench):
     opener.open(bench.backend.node_id)
     await bench.settle()
     bench.runtime.time_s += 11 * 60
-    bench.backend.openings.sweep()
+    bench.backend.openings.on_tick()
     await opener.fund()
     await bench.settle()
     assert bench.record(opener).channel.phase is ChannelLifecycle.FUNDING_CONFIRMED

@@ -338,7 +338,7 @@ def test_a_revocation_ends_the_running_link_and_lets_nobody_in_again(tmp_path, n
                 await asyncio.wait_for(port.came.wait(), PATIENCE_S)
             lnnode_certs("revoke", "f1", "--dir", str(place))
             with capture_logs() as lines:
-                port.tls.sweep()
+                port.tls.on_tick()
                 await first.until(lambda: first.lost)
             assert not second.lost
             assert ("link_revoked", "f1") in [(line["event"], line.get("member")) for line in lines]
@@ -466,8 +466,8 @@ def test_a_corrupted_file_leaves_the_loaded_credentials_in_force(place, tmp_path
     tls = MutualTls(config(place, "main", revoked=str(copy)), MemberRole.BACKEND, time.time)
     copy.write_text("half a li")
     with capture_logs() as lines:
-        tls.sweep()
-        tls.sweep()
+        tls.on_tick()
+        tls.on_tick()
     assert [line["event"] for line in lines] == ["tls_files_unusable"]
     assert tls.member.name == "main"
     os.utime(copy)
