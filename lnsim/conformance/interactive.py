@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from msgspec import Struct
 
 from lnsim.conformance.violation import BoltViolation, require
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import parse, txid_of
 from node.crypto.hashes import hash256
 from node.errors import MalformedMessage
 from node.wire import bolt2
@@ -121,7 +121,7 @@ class InteractiveTx:
                 raise BoltViolation("an input whose prevtx has no such output") from None
             require(_is_segwit(spent.script), "an input that is not segwit")
             weight = P2WPKH_WEIGHT if len(spent.script) == P2WPKH_SIZE else KEY_PATH_WEIGHT
-            added = AddedInput(by, txid(message.prevtx) + vout, message.sequence, spent.sat, weight)
+            added = AddedInput(by, txid_of(message.prevtx) + vout, message.sequence, spent.sat, weight)
         require(all(each.outpoint != added.outpoint for each in self.inputs), "an input for the second time")
         return added
 

@@ -13,7 +13,7 @@ from lnsim.spec_peer.plan import PeerPlan
 from lnsim.spec_peer.wallet import PeerWallet
 from node.bitcoin.formats import ANCHORS, STATIC_REMOTEKEY, ZERO_FEE
 from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import TxOut, txid
+from node.bitcoin.transaction import TxOut, txid_of
 from node.crypto.derivation import ChannelKeys, per_commitment_point
 from node.crypto.keys import public_key
 from node.wire import bolt2
@@ -62,9 +62,9 @@ class Opening(Struct, frozen=True):
         acceptance = await self._receive(bolt2.AcceptChannel)
         script = p2wsh(funding_script(offer.funding_pubkey, acceptance.funding_pubkey))
         funding_tx = self.wallet.spend(self.wallet.take(), TxOut(plan.capacity_sat, script))
-        commitments = self._commitments((acceptance, offer), offer, txid(funding_tx), 0)
+        commitments = self._commitments((acceptance, offer), offer, txid_of(funding_tx), 0)
         self.link.send(
-            bolt2.FundingCreated(offer.temporary_channel_id, txid(funding_tx), 0, _sign_first(commitments))
+            bolt2.FundingCreated(offer.temporary_channel_id, txid_of(funding_tx), 0, _sign_first(commitments))
         )
         _verify_first(commitments, (await self._receive(bolt2.FundingSigned)).signature)
         self.wallet.broadcast(funding_tx)

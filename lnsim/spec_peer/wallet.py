@@ -15,7 +15,7 @@ from node.bitcoin.transaction import (
     parse,
     script_signature,
     sighash,
-    txid,
+    txid_of,
     with_witness,
 )
 from node.crypto.hashes import hash160
@@ -63,7 +63,7 @@ class PeerWallet:
     def spend(self, utxo: Utxo, *outputs: TxOut) -> bytes:
         """A signed transaction with these outputs, and then the change."""
         change = TxOut(utxo.sat - sum(output.sat for output in outputs) - FEE_SAT, self.script)
-        txin = TxIn(txid(utxo.prevtx), utxo.vout, REPLACEABLE_SEQUENCE)
+        txin = TxIn(txid_of(utxo.prevtx), utxo.vout, REPLACEABLE_SEQUENCE)
         tx = Transaction(2, (txin,), (*outputs, change), 0).serialize()
         return with_witness(tx, 0, self.witness(tx, 0, utxo.sat))
 

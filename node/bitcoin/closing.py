@@ -15,7 +15,7 @@ from node.bitcoin.transaction import (
     TxIn,
     TxOut,
     sighash,
-    txid,
+    txid_of,
 )
 from node.errors import PeerFault
 
@@ -162,4 +162,4 @@ def _closing(
         locktime=locktime,
     ).serialize()
     script = funding_script(side.holder_funding_point, side.other_funding_point)
-    return ClosingTransaction(tx, txid(tx), sighash(tx, 0, script, side.funding_sat))
+    return ClosingTransaction(tx, txid_of(tx), sighash(tx, 0, script, side.funding_sat))

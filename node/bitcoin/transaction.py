@@ -104,7 +104,7 @@ def read_count(raw: bytes, at: int) -> tuple[int, int]:
 
 
 @lru_cache(maxsize=MAX_KNOWN)
-def txid(data: bytes) -> bytes:
+def txid_of(data: bytes) -> bytes:
     return bytes(wallycore.tx_get_txid(_load(data)))
 
 

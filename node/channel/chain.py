@@ -189,14 +189,14 @@ def is_signed_by_us(ch: Channel, tx: bytes, outpoint: tuple[bytes, int] | None =
 
 def classify(ch: Channel, tx: bytes, keys: ChannelKeys) -> tuple[str, int]:
     """Return the kind of a funding spend, and its commitment number."""
-    name = transaction.txid(tx)
+    txid = transaction.txid_of(tx)
     known = (
         ("local", ch.local_commit),
         ("remote", ch.remote_commit),
         ("remote_next", ch.remote_next),  # bolt2.channel_reestablish.not_lost
     )
     for kind, commit in known:
-        if commit is not None and commit.txid == name:
+        if commit is not None and commit.txid == txid:
             return kind, commit.number
     number = commitment_number(ch, tx)
     if number is None:

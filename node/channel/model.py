@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from node.bitcoin.formats import CommitmentFormat
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel.closing.model import MutualCloseState
 from node.channel.dual.model import DualFunding
 from node.channel.flat_codec import FlatCodec
@@ -404,7 +404,7 @@ class FundingSpend(Struct, frozen=True, gc=False):
 
     @property
     def txid(self) -> bytes:
-        return txid(self.tx)
+        return txid_of(self.tx)
 
 
 class FundedState(NamedTuple):

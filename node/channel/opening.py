@@ -280,7 +280,7 @@ def _checked_funding(ch: Channel, event: FundingTxBuilt) -> bytes:
     # bolt2.funding_created.our_output
     if not 0 <= event.output_index < len(outputs) or outputs[event.output_index] != expected:
         raise Refused("the funding transaction lacks the funding output")
-    return transaction.txid(event.tx)
+    return transaction.txid_of(event.tx)
 
 
 def channel_id_of(funding_txid: bytes, output_index: int) -> ChannelId:

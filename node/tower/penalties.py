@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient, Outpoint
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.tower.sessions import LANE
@@ -46,10 +46,10 @@ class PenaltyBroadcaster:
         self.is_due = True
 
     def note_confirmed(self, txids: Sequence[bytes]) -> None:
-        if ours := {txid(each.tx): each for each in self.pending}:
+        if ours := {txid_of(each.tx): each for each in self.pending}:
             for each in (ours[name] for name in txids if name in ours):
                 self.confirmed += 1
-                log.info("tower_penalty_confirmed", txid=txid(each.tx)[::-1], sat=each.sat)
+                log.info("tower_penalty_confirmed", txid=txid_of(each.tx)[::-1], sat=each.sat)
 
     async def broadcast(self, height: int) -> None:
         """Send those whose output is unspent, which a reorg may make true again. Raises ChainUnavailable."""
@@ -74,7 +74,7 @@ class PenaltyBroadcaster:
             await self._client.send_raw_transaction(penalty.tx, is_child=True)
         except BitcoindRpcError as error:
             if self.rejected.get(outpoint) != str(error):
-                log.warning("tower_penalty_rejected", txid=txid(penalty.tx)[::-1], error=str(error))
+                log.warning("tower_penalty_rejected", txid=txid_of(penalty.tx)[::-1], error=str(error))
             self.rejected[outpoint] = str(error)
         else:
             self.rejected.pop(outpoint, None)

@@ -214,9 +214,9 @@ class UtxoTracker:
         """An unconfirmed transaction, with those that have to confirm before it."""
         found, waiting = dict[bytes, TrackedTx](), [txid]
         while waiting:
-            if (name := waiting.pop()) in self._outside and name not in found:
-                found[name] = self.known[name]
-                waiting += [each.txid for each in found[name].tx.inputs]
+            if (next_txid := waiting.pop()) in self._outside and next_txid not in found:
+                found[next_txid] = self.known[next_txid]
+                waiting += [each.txid for each in found[next_txid].tx.inputs]
         return list(found.values())
 
     def is_in_mempool(self, txid: bytes) -> bool:

@@ -22,7 +22,7 @@ with atheris.instrument_imports(include=["node"]):
     from fuzz_links import links
 
     from node.bitcoin.block import parse_block, parse_transaction, serialize_transaction
-    from node.bitcoin.transaction import TxIn, TxOut, parse, txid, weight
+    from node.bitcoin.transaction import TxIn, TxOut, parse, txid_of, weight
     from node.channel import events as ev
     from node.channel.onchain.claims import claims
     from node.channel.onchain.losses import lost_sat
@@ -44,7 +44,7 @@ def transactions(data: bytes) -> None:
     ours, validated, _ = found
     if validated is not None:
         assert ours is not None
-        assert (txid(data), weight(data)) == (ours.txid, ours.weight)
+        assert (txid_of(data), weight(data)) == (ours.txid, ours.weight)
 
 
 def spends(data: bytes) -> None:

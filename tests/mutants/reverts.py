@@ -10,7 +10,7 @@ REVERTS = (
     Bug(
         "the UTXO of a CPFP child whose commitment lost stays spent",
         "backend/chain/wallet/fee_coins.py",
-        "await wallet.abandon(name)",
+        "await wallet.abandon(txid)",
         "pass",
         needs="stuck_htlcs:race",
     ),
@@ -63,7 +63,7 @@ REVERTS = (
             Edit("backend/chain/sweep/sweep_txs.py", "needed = max(least, ", "needed = max(least * 2, "),
             Edit(
                 "backend/chain/sweep/planner_input.py",
-                "if name is not None and self._sweeps.is_ours(outpoint, name):",
+                "if txid is not None and self._sweeps.is_ours(outpoint, txid):",
                 "if False:",
             ),
         ),

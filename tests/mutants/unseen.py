@@ -98,7 +98,7 @@ UNSEEN_FUNDINGS = (
     Bug(
         "a splice whose block a reorg removed keeps its confirmations, and the current funding loses them",
         "backend/chain/watch/channel_watches.py",
-        "ev.FundingUnconfirmed((name, index))",
+        "ev.FundingUnconfirmed((txid, index))",
         "ev.FundingUnconfirmed()",
         needs="splice",
     ),

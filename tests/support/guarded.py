@@ -8,7 +8,7 @@ from town import Town, elapse
 from lnsim.chain import chain_control
 from lnsim.chain.rpc.protocol import call
 from node.bitcoin.block import parse_block
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel.commitments import published
 from node.runtime.config.tower import TowerConfig
 from node.tower.tower import Tower
@@ -98,7 +98,7 @@ class Guarded:
 
     def spenders(self, tx):
         """The confirmed transactions that spend from it."""
-        ledger, name = self.town.chain.node.chain.ledger, txid(tx)
+        ledger, name = self.town.chain.node.chain.ledger, txid_of(tx)
         blocks = (ledger.at(height) for height in range(1, self.town.chain.node.chain.height + 1))
         return [
             each

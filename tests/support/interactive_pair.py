@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from node.bitcoin.scripts import p2wpkh, p2wsh
 from node.bitcoin.sighashes import Sighashes
-from node.bitcoin.transaction import Transaction, TxIn, TxOut, script_signature, txid
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, script_signature, txid_of
 from node.channel.interactive import construction
 from node.channel.interactive.fees import WALLET_INPUT_WEIGHT, contribution_fee_sat
 from node.channel.interactive.model import Contribution, SharedInput, TxParameters, WalletInput
@@ -13,7 +13,7 @@ from node.crypto.keys import public_key, sign
 CHANNEL = bytes(range(32))
 FUNDING_SCRIPT = p2wsh(b"new funding")
 OLD_FUNDING = Transaction(2, (TxIn(b"f" * 32, 0),), (TxOut(500_000, p2wsh(b"old funding")),), 0).serialize()
-SHARED = SharedInput(txid(OLD_FUNDING), 0, 500_000, p2wsh(b"old funding"))
+SHARED = SharedInput(txid_of(OLD_FUNDING), 0, 500_000, p2wsh(b"old funding"))
 
 
 class KeyWallet:

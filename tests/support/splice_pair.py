@@ -6,7 +6,7 @@ from channel_pair import ANCHORS, FEATURES, HEIGHT, End, Pair, assert_agree, par
 from interactive_pair import KeyWallet
 from msgspec.structs import replace
 
-from node.bitcoin.transaction import TxOut, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel import fundings
@@ -94,7 +94,7 @@ class SplicePair(Pair):
         self.start(end, amount_sat, feerate_per_kw, is_rbf=is_rbf)
         self.settle()
         tx = end.published("splice")[-1]
-        assert end.reply == fx.CommandReply(COMMAND, None, txid(tx)), self.transcript
+        assert end.reply == fx.CommandReply(COMMAND, None, txid_of(tx)), self.transcript
         return tx
 
     def until(self, end, kind, count=1):
@@ -129,7 +129,7 @@ class SplicePair(Pair):
     def lock(self, tx):
         self.mine(tx)
         self.settle()
-        assert [end.channel.funding.txid for end in self.ends] == [txid(tx)] * 2
+        assert [end.channel.funding.txid for end in self.ends] == [txid_of(tx)] * 2
 
     def pay(self, sender, amount_msat=10_000_000, seed=1):
         htlc_id = self.add(sender, amount_msat, seed, expiry=self.height + 200)
@@ -155,7 +155,7 @@ def confirm(end, tx, height):
     """Report a mined transaction as the watches of the channel's fundings would."""
     end.do(ev.FundingSpent(tx, height, fundings.spent_by(end.channel, tx).outpoint))
     for funding in fundings.fundings(end.channel):
-        if funding.info.txid == txid(tx):
+        if funding.info.txid == txid_of(tx):
             output = parse(tx).outputs[funding.info.output_index]
             end.do(ev.FundingConfirmed(height, 5, output.script, output.sat, funding.outpoint))
 
@@ -163,6 +163,6 @@ def confirm(end, tx, height):
 def unconfirm(end, tx):
     """A reorg removes a splice, and the mempool does not keep it."""
     for funding in fundings.fundings(end.channel):
-        if funding.info.txid == txid(tx):
+        if funding.info.txid == txid_of(tx):
             end.do(ev.FundingUnconfirmed(funding.outpoint))
     end.do(ev.FundingUnspent(fundings.spent_by(end.channel, tx).outpoint))

@@ -2,7 +2,7 @@
 
 import shutil
 
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel import events as ev
 from node.channel.commitments import published
 
@@ -27,7 +27,7 @@ async def roll_back(rig, meanwhile=lambda: None):
 
 
 def our_commitment(rig, peer):
-    return txid(published(rig.channel(peer), rig.bench.record(peer).keys))[::-1].hex()
+    return txid_of(published(rig.channel(peer), rig.bench.record(peer).keys))[::-1].hex()
 
 
 async def revoke_both(rig):

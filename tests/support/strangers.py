@@ -8,7 +8,7 @@ from node.bitcoin.transaction import (
     TxOut,
     script_signature,
     sighash,
-    txid,
+    txid_of,
     with_witness,
 )
 from node.crypto.hashes import hash256, sha256
@@ -34,7 +34,7 @@ class Strangers:
         script = p2wsh(funding_script(*map(public_key, self.funders)))
         made = await client.fund(script, 1_000_000, 2_500)
         await client.send_raw_transaction(made.tx)
-        self.txid, self.output_index = txid(made.tx), made.output_index
+        self.txid, self.output_index = txid_of(made.tx), made.output_index
 
     async def announcement(self, chain, height: int) -> bytes:
         client = chain.client("")

@@ -14,7 +14,7 @@ from node.bitcoin.transaction import (
     TxIn,
     TxOut,
     parse,
-    txid,
+    txid_of,
     weight,
 )
 from node.channel.commitments import published
@@ -93,7 +93,10 @@ class BreachingPeer:
             each for each in enumerate(parse(commitment).outputs) if each[1].script == PAY_TO_ANCHOR
         )
         paid_sat = fee_sat(self._backend.chain.feerate_per_kw, weight(commitment) + CHILD_WEIGHT)
-        inputs = TxIn(*coin.outpoint, REPLACEABLE_SEQUENCE), TxIn(txid(commitment), index, RELEASE_SEQUENCE)
+        inputs = (
+            TxIn(*coin.outpoint, REPLACEABLE_SEQUENCE),
+            TxIn(txid_of(commitment), index, RELEASE_SEQUENCE),
+        )
         change = TxOut(coin.output.sat - paid_sat, await wallet.new_script())
         previous = {inputs[1].outpoint: UnspentOutput(anchor.sat, anchor.script, 0)}
         return await wallet.sign(Transaction(TRUC_VERSION, inputs, (change,), 0).serialize(), previous)
@@ -134,7 +137,7 @@ def _described(channel: Channel, kept: SavedCommitment) -> dict[str, Any]:
         "capacity_sat": channel.funding_sat,
         "stake_msat": channel.local_msat,
         "claimed_msat": kept.local_msat,
-        "txid": txid(kept.tx)[::-1].hex(),
+        "txid": txid_of(kept.tx)[::-1].hex(),
         "unsettled": [each.payment_hash.hex() for each in channel.received.values()],
     }
 

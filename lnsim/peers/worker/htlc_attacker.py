@@ -26,7 +26,7 @@ from node.bitcoin.transaction import (
     TxIn,
     TxOut,
     parse,
-    txid,
+    txid_of,
 )
 from node.channel.model import Channel, FulfillResolution
 from node.channel.onchain.claim_witness import signed
@@ -167,8 +167,8 @@ class HtlcAttacker:
             spent = TxIn(claim.txid, claim.output_index, claim.sequence)
             bare = Transaction(VERSION, (spent,), (claim.pays,) if claim.pays else (), claim.locktime)
             tx = signed(prize.channel, prize.keys, claim, bare.serialize(), 0)
-            if txid(tx) not in self._pins:
-                self._pins.add(txid(tx))
+            if txid_of(tx) not in self._pins:
+                self._pins.add(txid_of(tx))
                 await self._client.send_raw_transaction(tx)
         return 0
 
@@ -196,13 +196,13 @@ class HtlcAttacker:
         tx = await self._claim(prizes, coin, fee_sat if is_alone else least_sat, filling)
         self._pins.add(await self._client.send_raw_transaction(tx))
         self._fee_sat = fee_sat + 2 * least_sat  # to replace it in the end
-        outpoint, left = (txid(tx), len(prizes)), parse(tx).outputs[len(prizes)]
+        outpoint, left = (txid_of(tx), len(prizes)), parse(tx).outputs[len(prizes)]
         for _ in range(0 if is_alone else FAMILY):
             share_sat = max(fee_sat // FAMILY, COIN_WEIGHT * PIN_FEERATE_PER_KW // 1_000)
             filling = _filling(share_sat - COIN_WEIGHT * PIN_FEERATE_PER_KW // 1_000)
             child = await self._spend(outpoint, left, share_sat, filling)
             await self._client.send_raw_transaction(child)
-            outpoint, left = (txid(child), 0), parse(child).outputs[0]
+            outpoint, left = (txid_of(child), 0), parse(child).outputs[0]
 
     # transactions
 

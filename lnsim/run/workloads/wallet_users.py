@@ -14,7 +14,7 @@ from lnsim.scenario import workloads as wl
 from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB
-from node.bitcoin.transaction import txid as txid_of
+from node.bitcoin.transaction import txid_of
 from node.schema.opening import ChannelRequest
 
 REPLACEMENT_FACTOR = 5  # times the feerate of what it replaces

@@ -156,9 +156,9 @@ def _zero_conf(node: Node) -> Iterator[Alarm]:
             "`lnnode bump-tx` speeds it up by CPFP; never replace it",
             urgent=False,
         )
-    for name, why in islice(node.chain.funding_cpfp.obstacles.items(), MAX_NAMED):
+    for txid, why in islice(node.chain.funding_cpfp.obstacles.items(), MAX_NAMED):
         yield ZeroConfCpfpShort(
-            f"HTLCs near their expiry need our funding {name[::-1].hex()} to confirm, and CPFP falls short: {why}",
+            f"HTLCs near their expiry need our funding {txid[::-1].hex()} to confirm, and CPFP falls short: {why}",
             "the node tries again with each block; `lnnode bump-tx` can pay more. Never replace it",
         )
     if theirs := [ch for ch in late if not ch.is_opener and ch.local_msat]:

@@ -10,7 +10,7 @@ from node.backend.graph.policy_store import amounts_msat
 from node.backend.node import Node
 from node.bitcoin.addresses import address_of
 from node.bitcoin.fees import commitment_fee_sat
-from node.bitcoin.transaction import parse, txid, weight
+from node.bitcoin.transaction import parse, txid_of, weight
 from node.channel import commitments
 from node.channel import views as sides
 from node.channel.balance import limbo_sat
@@ -179,7 +179,7 @@ def _close(record: ChannelRecord, node: Node) -> CloseDetails | None:
     is_live = ch.channel_id in node.channels.by_id
     return {
         "kind": kind,
-        "txid": txid(tx)[::-1].hex() if tx else None,
+        "txid": txid_of(tx)[::-1].hex() if tx else None,
         "tx": tx.hex(),
         "weight": weight(tx) if tx else 0,
         "fee_sat": close_fee_sat(ch, tx) if tx else 0,

@@ -6,7 +6,7 @@ from node.backend.api.formats import format_scid
 from node.backend.chain.wallet.fundings import outpoint_text
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.waits.channel_waits import channel_waits
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel.balance import is_close_confirmed, owned_msat
 from node.channel.interactive.model import SharedTransaction
 from node.channel.limits import receivable_msat, spendable_msat
@@ -99,7 +99,7 @@ def channel_info(record: ChannelRecord, channels: ChannelRegistry) -> ChannelInf
         "depth": ch.depth,
         "funding_txid": ch.funding.txid[::-1].hex() if ch.funding else None,
         "funding_outpoint": outpoint_text((ch.funding.txid, ch.funding.output_index)) if ch.funding else None,
-        "closing_txid": txid(ch.closing.txs[-1])[::-1].hex() if ch.closing and ch.closing.txs else None,
+        "closing_txid": txid_of(ch.closing.txs[-1])[::-1].hex() if ch.closing and ch.closing.txs else None,
         "failure": ch.failure or ch.restart.deferred_close_reason,
         "quiescent": ch.quiescence is not None,
         "splices": list(_pending_splices(ch)),

@@ -84,9 +84,9 @@ def wallet_alarms(node: Node) -> Iterator[Alarm]:
             f"send {stress.deposit_sat:,} sat to `lnnode address`; `lnnode stress` has the details",
             urgent=False,
         )
-    for name, height in node.chain.conflicts.heights.items():
+    for txid, height in node.chain.conflicts.heights.items():
         yield FundingDoubleSpent(
-            f"the funding transaction {name[::-1].hex()} was double-spent in block {height}, so its channels never open",
+            f"the funding transaction {txid[::-1].hex()} was double-spent in block {height}, so its channels never open",
             f"its other inputs are free, so open them again; the node drops the old ones after {IRREVOCABLE_BLOCKS} blocks",
             urgent=False,
         )

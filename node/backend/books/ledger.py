@@ -87,11 +87,11 @@ class OnChainLedger:
     def _add_dual_funding(self, ch: Channel, contributed_sat: int, paid: WalletTransaction | None) -> None:
         """Our fee is what left the wallet beyond our contribution."""
         assert ch.funding is not None
-        name, height, wallet_msat = ch.funding.txid, ch.funding.height or ch.funding.first_height, 0
+        txid, height, wallet_msat = ch.funding.txid, ch.funding.height or ch.funding.first_height, 0
         if paid is not None:
-            name, height, wallet_msat = paid.tx.txid, paid.height, self._wallet_msat(paid)
-            self._shared.add(name)
-        entry = partial(OnChainEntry, txid=name, height=height, channels=(ch,))
+            txid, height, wallet_msat = paid.tx.txid, paid.height, self._wallet_msat(paid)
+            self._shared.add(txid)
+        entry = partial(OnChainEntry, txid=txid, height=height, channels=(ch,))
         text = f"dual-funded channel of {ch.funding_sat:,} sat" + (
             "" if ch.is_opener else ", opened by the peer"
         )

@@ -51,7 +51,7 @@ from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
-from node.bitcoin.transaction import TxOut, txid
+from node.bitcoin.transaction import TxOut, txid_of
 from node.channel import events as ev
 from node.channel.dual.attempts import ask_wallet
 from node.channel.feerates import for_opening
@@ -524,7 +524,7 @@ class ChainService:
         if why != MUTUAL_CLOSE:
             self.sweeper.look()  # it may need CPFP
         if why in (FUNDING, SPLICE):
-            self._runtime.spawn(self._look_after(txid(tx)), "reserve")
+            self._runtime.spawn(self._look_after(txid_of(tx)), "reserve")
 
     async def _look_after(self, funding: bytes) -> None:
         await self.publisher.tried(funding)

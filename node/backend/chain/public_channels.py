@@ -93,7 +93,7 @@ class PublicFundingWatcher:
         self._spliced.pop(short_channel_id, None)
         if not tx or not splice_outputs(tx):
             return False
-        self._spliced[short_channel_id] = transaction.txid(tx)
+        self._spliced[short_channel_id] = transaction.txid_of(tx)
         return True
 
     def forget(self, short_channel_id: int) -> None:

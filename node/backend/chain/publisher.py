@@ -24,7 +24,7 @@ from node.backend.channels.channels import ChannelRegistry, most_credible
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import PUBLISHES, BroadcastRow
-from node.bitcoin.transaction import TRUC_VERSION, parse, txid
+from node.bitcoin.transaction import TRUC_VERSION, parse, txid_of
 from node.channel.fundings import fundings
 from node.channel.model import Channel, Funding
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
@@ -50,12 +50,12 @@ class BroadcastAction(Enum):
     DROP = "drop"
 
 
-def broadcast_action(name: bytes, spends: frozenset[Outpoint], ch: Channel | None) -> BroadcastAction:
+def broadcast_action(txid: bytes, spends: frozenset[Outpoint], ch: Channel | None) -> BroadcastAction:
     """Whether to send, keep or drop a channel's funding transaction, a splice, or a close."""
     if ch is None or ch.funding is None:
         return BroadcastAction.DROP
     known = fundings(ch)
-    if (made := next((each for each in known if each.info.txid == name), None)) is not None:
+    if (made := next((each for each in known if each.info.txid == txid), None)) is not None:
         height = made.info.height
         if not (height or made.index or ch.splicing.index) and made.outpoint != ch.funding.outpoint:
             # an RBF attempt of an open: the channel publishes it again if it has to
@@ -92,11 +92,11 @@ class _PendingTx:
         "blocks",
         "is_conflicted",
         "left_sat",
-        "name",
         "next_try",
         "pause",
         "spends",
         "tx",
+        "txid",
         "why",
     )
 
@@ -105,7 +105,7 @@ class _PendingTx:
         self.tx = tx
         self.why = why
         self.spends = frozenset(each.outpoint for each in parsed.inputs)
-        self.name = txid(tx)
+        self.txid = txid_of(tx)
         self.left_sat = sum(output.sat for output in parsed.outputs)  # after the fee
         self.blocks = 0  # seen so far
         self.next_try = 0
@@ -138,17 +138,17 @@ class TxPublisher:
         for row in PUBLISHES.all.read(store):
             self._keep(row.txid, _PendingTx(row.tx, row.why))
 
-    def _keep(self, name: bytes, waiting: _PendingTx) -> None:
-        self._waiting[name] = waiting
+    def _keep(self, txid: bytes, waiting: _PendingTx) -> None:
+        self._waiting[txid] = waiting
         self._wallets.published(waiting.tx, is_funding=waiting.why == FUNDING)
         for outpoint in waiting.spends:
-            self._spenders.setdefault(outpoint, set()).add(name)
+            self._spenders.setdefault(outpoint, set()).add(txid)
 
     @property
     def waiting(self) -> dict[bytes, str]:
         """The unconfirmed transactions: txid and purpose."""
         return {
-            name: each.why for name, each in self._waiting.items() if self._need(name) is BroadcastAction.SEND
+            txid: each.why for txid, each in self._waiting.items() if self._need(txid) is BroadcastAction.SEND
         }
 
     @property
@@ -156,35 +156,35 @@ class TxPublisher:
         """The outpoints that our pending sweeps spend."""
         return frozenset().union(*(each.spends for each in self._waiting.values() if each.why == CLAIM))
 
-    def transaction(self, name: bytes) -> bytes:
+    def transaction(self, txid: bytes) -> bytes:
         """The raw transaction of a txid in `waiting`."""
-        return self._waiting[name].tx
+        return self._waiting[txid].tx
 
-    def is_funding(self, name: bytes) -> bool:
-        return name in self._waiting and self._waiting[name].why == FUNDING
+    def is_funding(self, txid: bytes) -> bool:
+        return txid in self._waiting and self._waiting[txid].why == FUNDING
 
     def unconfirmed_fundings(self) -> list[bytes]:
         """The funding transactions that may still confirm."""
-        fundings = ((name, each.tx) for name, each in self._waiting.items() if each.why == FUNDING)
-        return [tx for name, tx in fundings if self._need(name) is BroadcastAction.SEND]
+        fundings = ((txid, each.tx) for txid, each in self._waiting.items() if each.why == FUNDING)
+        return [tx for txid, tx in fundings if self._need(txid) is BroadcastAction.SEND]
 
-    def set_conflicted(self, name: bytes, *, is_conflicted: bool) -> None:
+    def set_conflicted(self, txid: bytes, *, is_conflicted: bool) -> None:
         """A conflicted funding is not broadcast and needs no UTXO. It is kept, since a reorg may revive it."""
-        waiting = self._waiting[name]
+        waiting = self._waiting[txid]
         if is_conflicted:
             waiting.is_conflicted = True
-            self._release(name, waiting)
+            self._release(txid, waiting)
         else:
-            self._keep(name, _PendingTx(waiting.tx, waiting.why))
+            self._keep(txid, _PendingTx(waiting.tx, waiting.why))
 
-    def claim(self, name: bytes) -> bytes | None:
+    def claim(self, txid: bytes) -> bytes | None:
         """A pending sweep, possibly from before a restart."""
-        waiting = self._waiting.get(name)
+        waiting = self._waiting.get(txid)
         return waiting.tx if waiting is not None and waiting.why == CLAIM else None
 
     def claims_of(self, outpoint: Outpoint) -> list[bytes]:
         """The stored sweeps of an output. There are several if the answer to a replacement was lost."""
-        return sorted(name for name in self._spenders.get(outpoint, ()) if self._waiting[name].why == CLAIM)
+        return sorted(txid for txid in self._spenders.get(outpoint, ()) if self._waiting[txid].why == CLAIM)
 
     def spenders_of(self, outpoint: Outpoint) -> frozenset[bytes]:
         """The txids of our fundings, closes and sweeps that spend it, until they are deeply confirmed."""
@@ -192,48 +192,48 @@ class TxPublisher:
 
     def adopt_claim(self, tx: bytes) -> None:
         """Store a sweep of ours that was found in the mempool."""
-        self._journal.write(PUBLISHES.add, *BroadcastRow(txid(tx), tx, CLAIM))
-        self._keep(txid(tx), _PendingTx(tx, CLAIM))
+        self._journal.write(PUBLISHES.add, *BroadcastRow(txid_of(tx), tx, CLAIM))
+        self._keep(txid_of(tx), _PendingTx(tx, CLAIM))
 
-    def drop_claims(self, names: Iterable[bytes]) -> None:
-        self._drop(list(names))
+    def drop_claims(self, txids: Iterable[bytes]) -> None:
+        self._drop(list(txids))
 
     async def send_claim(self, tx: bytes) -> None:
         """Store a sweep, broadcast it, and drop the sweeps that it replaces. Raises Refused."""
-        name, new = txid(tx), _PendingTx(tx, CLAIM)
-        is_new = name not in self._waiting
-        self._journal.write(PUBLISHES.add, *BroadcastRow(name, tx, CLAIM))
+        txid, new = txid_of(tx), _PendingTx(tx, CLAIM)
+        is_new = txid not in self._waiting
+        self._journal.write(PUBLISHES.add, *BroadcastRow(txid, tx, CLAIM))
         await self._journal.stored()  # with the preimage that it reveals
-        self._keep(name, new)
+        self._keep(txid, new)
         try:
             with disputes_as_rejections():  # its own cap is checked; bitcoind's would let a rival outbid it
                 await self._client.send_raw_transaction(tx, is_child=True)
         except BitcoindRpcError:
             if is_new:  # sent again later, it could double-spend a UTXO that is used otherwise by then
-                self._drop([name])
+                self._drop([txid])
             raise
         self.drop_claims(
-            other for each in sorted(new.spends) for other in self.claims_of(each) if other != name
+            other for each in sorted(new.spends) for other in self.claims_of(each) if other != txid
         )
 
-    async def resend_claim(self, name: bytes) -> bool:
+    async def resend_claim(self, txid: bytes) -> bool:
         """Rebroadcast a sweep, and return whether bitcoind accepted it. Raises ChainUnavailable."""
         try:
             with disputes_as_rejections():
-                await self._client.send_raw_transaction(self._waiting[name].tx, is_child=True)
+                await self._client.send_raw_transaction(self._waiting[txid].tx, is_child=True)
         except BitcoindRpcError as error:
-            log.info("claim_evicted", txid=name[::-1].hex(), error=str(error))
+            log.info("claim_evicted", txid=txid[::-1].hex(), error=str(error))
             return False
         return True
 
     def set_claimable(self, outpoints: frozenset[Outpoint]) -> None:
         """Set the outputs that can be claimed now, and drop the sweeps that spend none of them."""
         self._claimed = outpoints
-        claims = [(name, each) for name, each in self._waiting.items() if each.why == CLAIM]
-        self._drop([name for name, each in claims if not each.spends & outpoints])
+        claims = [(txid, each) for txid, each in self._waiting.items() if each.why == CLAIM]
+        self._drop([txid for txid, each in claims if not each.spends & outpoints])
 
-    def _need(self, name: bytes) -> BroadcastAction:
-        waiting = self._waiting[name]
+    def _need(self, txid: bytes) -> BroadcastAction:
+        waiting = self._waiting[txid]
         if waiting.why == CLAIM:
             return BroadcastAction.SEND if waiting.spends & self._claimed else BroadcastAction.KEEP
         channel = self._channel_of(waiting)
@@ -244,12 +244,12 @@ class TxPublisher:
         return (
             BroadcastAction.KEEP
             if waiting.is_conflicted and channel is not None
-            else broadcast_action(name, waiting.spends, channel)
+            else broadcast_action(txid, waiting.spends, channel)
         )
 
     def _channel_of(self, waiting: _PendingTx) -> Channel | None:
         """A funding output is an input or an output of all that is published here, except sweeps."""
-        records = (*map(self._channels.at, sorted(waiting.spends)), *self._channels.funded_by(waiting.name))
+        records = (*map(self._channels.at, sorted(waiting.spends)), *self._channels.funded_by(waiting.txid))
         record = most_credible(filter(None, records))
         return None if record is None else record.channel
 
@@ -267,14 +267,14 @@ class TxPublisher:
 
     def publish(self, tx: bytes, why: str) -> None:
         """Broadcast a stored transaction now, and at every block until it confirms."""
-        name, new = txid(tx), _PendingTx(tx, why)
-        if why == SPLICE and name in self._waiting:  # `block` sends it again
+        txid, new = txid_of(tx), _PendingTx(tx, why)
+        if why == SPLICE and txid in self._waiting:  # `block` sends it again
             return
-        self._keep(name, new)
-        if why == MUTUAL_CLOSE and name in self._drop_surplus(new.spends):
+        self._keep(txid, new)
+        if why == MUTUAL_CLOSE and txid in self._drop_surplus(new.spends):
             return
-        task = self._first_tries[name] = self._runtime.spawn(self._try(name), "publish")
-        task.add_done_callback(lambda _: self._first_tries.pop(name, None))
+        task = self._first_tries[txid] = self._runtime.spawn(self._try(txid), "publish")
+        task.add_done_callback(lambda _: self._first_tries.pop(txid, None))
 
     def _drop_surplus(self, spends: frozenset[Outpoint]) -> list[bytes]:
         """Keep a channel's MAX_CLOSES mutual closes with the highest fees, the older on a tie.
@@ -282,51 +282,51 @@ class TxPublisher:
         Returns the txids of those dropped.
         """
         rivals = [
-            name for name, each in self._waiting.items() if each.why == MUTUAL_CLOSE and each.spends == spends
+            txid for txid, each in self._waiting.items() if each.why == MUTUAL_CLOSE and each.spends == spends
         ]
-        surplus = sorted(rivals, key=lambda name: self._waiting[name].left_sat)[MAX_CLOSES:]
+        surplus = sorted(rivals, key=lambda txid: self._waiting[txid].left_sat)[MAX_CLOSES:]
         self._drop(surplus)
         return surplus
 
     def forget(self, outpoint: Outpoint, channel_id: bytes = b"") -> None:
         """Drop the channel's spends of this funding output. A peer may have named an output that others spend."""
-        for name in sorted(self._spenders.get(outpoint, ())):  # a set's order differs between processes
-            channel = self._channel_of(waiting := self._waiting[name])
+        for txid in sorted(self._spenders.get(outpoint, ())):  # a set's order differs between processes
+            channel = self._channel_of(waiting := self._waiting[txid])
             if waiting.why != CLAIM and (channel is None or channel.channel_id == channel_id):
-                self._drop([name])
+                self._drop([txid])
 
-    def _drop(self, names: Iterable[bytes]) -> None:
-        for name in names:
-            waiting = self._waiting.pop(name, None)
+    def _drop(self, txids: Iterable[bytes]) -> None:
+        for txid in txids:
+            waiting = self._waiting.pop(txid, None)
             if waiting is None:
                 continue
-            self._journal.write(PUBLISHES.delete, name)
+            self._journal.write(PUBLISHES.delete, txid)
             if not waiting.is_conflicted:
-                self._release(name, waiting)
+                self._release(txid, waiting)
 
-    def _release(self, name: bytes, waiting: _PendingTx) -> None:
-        self._wallets.dropped(name)
+    def _release(self, txid: bytes, waiting: _PendingTx) -> None:
+        self._wallets.dropped(txid)
         for outpoint in waiting.spends:
-            self._spenders[outpoint].discard(name)
+            self._spenders[outpoint].discard(txid)
             if not self._spenders[outpoint]:
                 del self._spenders[outpoint]
 
-    async def tried(self, name: bytes) -> None:
+    async def tried(self, txid: bytes) -> None:
         """Wait for bitcoind's answer to the first broadcast, for at most TRIED_S."""
-        task = self._first_tries.get(name)
+        task = self._first_tries.get(txid)
         if task is not None:
             await asyncio.wait({task}, timeout=TRIED_S)
 
     def block(self, *, is_reorg: bool = False) -> None:
         """Rebroadcast what is due. After a reorg that is everything, since missing inputs may be back."""
-        needs = {name: self._need(name) for name in self._waiting}
-        self._drop([name for name, each in needs.items() if each is BroadcastAction.DROP])
-        for name, waiting in self._waiting.items():
-            if needs[name] is BroadcastAction.KEEP or waiting.why == CLAIM:  # the sweeper sends those again
+        needs = {txid: self._need(txid) for txid in self._waiting}
+        self._drop([txid for txid, each in needs.items() if each is BroadcastAction.DROP])
+        for txid, waiting in self._waiting.items():
+            if needs[txid] is BroadcastAction.KEEP or waiting.why == CLAIM:  # the sweeper sends those again
                 continue
             waiting.blocks += 1
             if is_reorg or waiting.blocks >= waiting.next_try or self._has_deadline(waiting):
-                self._due[name] = None
+                self._due[txid] = None
         if self._due and not self._is_trying:
             self._is_trying = True
             self._runtime.spawn(self._try_due(), "publish")
@@ -334,10 +334,10 @@ class TxPublisher:
     async def _try_due(self) -> None:
         try:
             while self._due:
-                names = list(islice(self._due, AT_ONCE))
-                for name in names:
-                    del self._due[name]
-                await asyncio.gather(*map(self._try, names))
+                txids = list(islice(self._due, AT_ONCE))
+                for txid in txids:
+                    del self._due[txid]
+                await asyncio.gather(*map(self._try, txids))
         finally:
             self._is_trying = False
 
@@ -371,18 +371,18 @@ class TxPublisher:
             return False
         return bool(found)
 
-    async def _try(self, name: bytes) -> None:
-        waiting = self._waiting.get(name)
-        if waiting is None or (waiting.why == COMMITMENT and self._need(name) is BroadcastAction.DROP):
+    async def _try(self, txid: bytes) -> None:
+        waiting = self._waiting.get(txid)
+        if waiting is None or (waiting.why == COMMITMENT and self._need(txid) is BroadcastAction.DROP):
             return
         try:
             await self._send(waiting)
         except BitcoindRpcError as error:
-            self._wallets.rejected(name)
+            self._wallets.rejected(txid)
             # both sides may have signed one, and one is enough
             is_expected = waiting.why == MUTUAL_CLOSE or self._needs_child(waiting)
             if waiting.blocks == 0 and not is_expected:
-                log.warning("not_published", txid=name[::-1].hex(), why=waiting.why, error=str(error))
+                log.warning("not_published", txid=txid[::-1].hex(), why=waiting.why, error=str(error))
             if error.code == MISSING_INPUTS:
                 waiting.next_try = waiting.blocks + waiting.pause
                 waiting.pause = min(2 * waiting.pause, MAX_PAUSE_BLOCKS)

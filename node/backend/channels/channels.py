@@ -28,7 +28,7 @@ from node.backend.store.tables import (
     ChannelRow,
     RevocationLogRow,
 )
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.availability import Availability, availability, is_away
@@ -311,9 +311,9 @@ class ChannelRegistry:
         """The channel that this output funds, or may come to fund."""
         return most_credible(self.by_id[each] for each in self._outpoints.at(outpoint) if each in self.by_id)
 
-    def funded_by(self, name: bytes) -> list[ChannelRecord]:
+    def funded_by(self, txid: bytes) -> list[ChannelRecord]:
         """The channels that the transaction with this txid funds, or may come to fund."""
-        return [self.by_id[each] for each in self._outpoints.funded_by(name) if each in self.by_id]
+        return [self.by_id[each] for each in self._outpoints.funded_by(txid) if each in self.by_id]
 
     def channels_for_error(self, node_id: NodeId, channel_id: ChannelId) -> list[ChannelRecord]:
         """The channel that a peer's error is about, if there is one."""
@@ -499,7 +499,7 @@ class ChannelRegistry:
             case fx.WatchFundings() | fx.SpliceSigned() | fx.SpliceAborted() | fx.FundingChanged():
                 self._run_splice(record, effect)
             case fx.PublishTx(tx, why):
-                journal.write(PUBLISHES.add, *BroadcastRow(txid(tx), tx, why))
+                journal.write(PUBLISHES.add, *BroadcastRow(txid_of(tx), tx, why))
                 journal.publish(partial(handler.publish, tx, why))
             case fx.ChannelBecameReady():
                 self.tell(partial(handler.ready, record))

@@ -15,7 +15,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
 from node.bitcoin.psbt import is_segwit, signs_all
-from node.bitcoin.transaction import TxOut, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid_of
 from node.channel import events as ev
 from node.channel.model import OPENING, ChannelLifecycle
 from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
@@ -133,8 +133,8 @@ class PsbtFundingFlow:
 
     def fund(self, tx: bytes) -> None:
         """Ask the peers to sign; the channels store and publish it once all have. Raises Refused."""
-        if self.tx and txid(self.tx) != txid(tx):
-            raise Refused(f"psbt: this open has the transaction {txid(self.tx)[::-1].hex()} already")
+        if self.tx and txid_of(self.tx) != txid_of(tx):
+            raise Refused(f"psbt: this open has the transaction {txid_of(self.tx)[::-1].hex()} already")
         if not self.awaits_wallet:
             return
         indexes = self.indexes(tx)
@@ -204,7 +204,7 @@ class PsbtFundingFlows:
                 )
         for index, output in enumerate(parsed.outputs if funding.publishes else ()):
             other = self._opens.get(output.script, funding.id)
-            if other != funding.id and not self._is_signed((txid(tx), index)):
+            if other != funding.id and not self._is_signed((txid_of(tx), index)):
                 raise Invalid(
                     f"psbt: also pays the open {other}, whose peer would not have signed; leave that output "
                     "out, open all the channels with one `openpsbt`, or first finish the others without publishing"
@@ -212,7 +212,7 @@ class PsbtFundingFlows:
 
     def signed_channels(self, open_id: str, tx: bytes) -> list[ChannelRecord]:
         """The channels of this open that `tx` funds; none unless all their peers have signed. It may pay other opens."""
-        name, outputs = txid(tx), parse(tx).outputs
+        name, outputs = txid_of(tx), parse(tx).outputs
         scripts = [script for script, owner in self._opens.items() if owner == open_id]
         points = [(name, n) for script in scripts for n, paid in enumerate(outputs) if paid.script == script]
         if not all(map(self._is_signed, points)):
@@ -224,13 +224,13 @@ class PsbtFundingFlows:
         record = self._channels.at(outpoint)
         return record is not None and record.channel.is_opener and record.channel.phase not in OPENING
 
-    def check_not_paid(self, outputs: Sequence[TxOut], name: bytes | None = None) -> None:
+    def check_not_paid(self, outputs: Sequence[TxOut], txid: bytes | None = None) -> None:
         """Raise Refused if these outputs pay a PSBT open that the peer has not signed for.
 
-        Called before a withdrawal, or before the transaction `name` is broadcast.
+        Called before a withdrawal, or before the transaction `txid` is broadcast.
         """
         for index, output in enumerate(outputs):
-            if output.script in self._opens and not (name and self._is_signed((name, index))):
+            if output.script in self._opens and not (txid and self._is_signed((txid, index))):
                 raise Refused(
                     f"the transaction pays the open {self._opens[output.script]}, whose peer has not signed for "
                     "it, so the funds would be lost; only `fundpsbt` may broadcast it"

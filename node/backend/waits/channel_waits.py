@@ -6,7 +6,7 @@ from typing import assert_never
 
 from node.backend.wait_table import WaitKind
 from node.backend.waits.waiting import PendingWait
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel import deadlines
 from node.channel.model import ENDED, Channel, ChannelLifecycle, FulfillResolution, PeerConnectivity
 from node.channel.updates import awaited_responses
@@ -174,5 +174,5 @@ def _close(ch: Channel) -> PendingWait:
         ch.channel_id,
         ch.remote_node_id,
         since_height=(closing.agreed_height or None) if closing is not None else None,
-        txid=txid(tx) if tx else b"",
+        txid=txid_of(tx) if tx else b"",
     )

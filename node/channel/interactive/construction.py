@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from node.bitcoin.fees import script_dust_sat
 from node.bitcoin.scripts import is_standard_output, is_witness_program
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxOut, parse, txid
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxOut, parse, txid_of
 from node.channel.interactive.fees import min_weight
 from node.channel.interactive.model import (
     AddedInput,
@@ -146,7 +146,7 @@ def _shared_input(parameters: TxParameters, message: bolt2.TxAddInput) -> AddedI
 def _wallet_input(parameters: TxParameters, message: bolt2.TxAddInput) -> AddedInput:
     # bolt2.tx_add_input.prevtx
     try:
-        outputs, previous_txid = parse(message.prevtx).outputs, txid(message.prevtx)
+        outputs, previous_txid = parse(message.prevtx).outputs, txid_of(message.prevtx)
     except MalformedMessage:
         raise NegotiationFailed(f"the prevtx of input {message.serial_id} is not a transaction") from None
     if message.prevtx_vout >= len(outputs):

@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid_of
 from node.wire import bolt2
 from node.wire.ids import ChannelId
 
@@ -47,7 +47,7 @@ class WalletInput(Struct, frozen=True):
 
     @property
     def outpoint(self) -> Outpoint:
-        return txid(self.prevtx), self.vout
+        return txid_of(self.prevtx), self.vout
 
     @property
     def output(self) -> TxOut:
@@ -121,7 +121,7 @@ class SharedTransaction(Struct, frozen=True):
 
     @property
     def txid(self) -> bytes:
-        return txid(self.unsigned)
+        return txid_of(self.unsigned)
 
     @property
     def funding_index(self) -> int:

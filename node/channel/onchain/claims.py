@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from node.bitcoin import scripts
 from node.bitcoin.commitment import CommitmentKeys
 from node.bitcoin.scripts import HtlcScriptTemplates, htlc_scripts
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxOut, parse, txid
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxOut, parse, txid_of
 from node.channel import commitments, views
 from node.channel.deadlines import MIN_DELTA_BLOCKS, REORGANISATION_BLOCKS
 from node.channel.model import SAT, Channel, FulfillResolution, FundingSpend, Htlc
@@ -77,8 +77,8 @@ def claims(ch: Channel, keys: ChannelKeys) -> tuple[ClaimableOutput, ...]:
     """Our unspent outputs of the confirmed close, including those that are still timelocked."""
     if ch.spent is None:
         return ()
-    name = ch.spent.txid
-    taken = {(name, index) for index in ch.spent.outputs}
+    txid = ch.spent.txid
+    taken = {(txid, index) for index in ch.spent.outputs}
     return tuple(claim for claim in outputs(ch, keys) if claim.outpoint not in taken)
 
 
@@ -113,7 +113,7 @@ def anchor(ch: Channel, commitment: bytes) -> ClaimableOutput | None:
         if output.script == paid:
             return ClaimableOutput(
                 what="anchor",
-                txid=txid(commitment),
+                txid=txid_of(commitment),
                 output_index=index,
                 sat=output.sat,
                 script=script,
@@ -241,11 +241,11 @@ def _of_revoked(ch: Channel, spent: FundingSpend) -> Iterator[ClaimableOutput]:
             else made.offered_by(htlc.payment_hash160)
         )
         wanted.append((script, points.revocation))  # bolt5.revoked.htlcs
-    name = spent.txid
+    txid = spent.txid
     for index, output, (script, item) in _matched(spent, wanted):
         yield ClaimableOutput(
             what="penalty",
-            txid=name,
+            txid=txid,
             output_index=index,
             sat=output.sat,
             script=script,

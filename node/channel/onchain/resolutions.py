@@ -46,8 +46,8 @@ def resolutions(ch: Channel, keys: ChannelKeys) -> list[CloseOutputResolution]:
         else replace(htlc, resolution=NO_PREIMAGE)
         for htlc_id, htlc in ch.received.items()
     }
-    name, found = spent.txid, []
-    claims = [each for each in outputs(replace(ch, received=received), keys) if each.txid == name]
+    txid, found = spent.txid, []
+    claims = [each for each in outputs(replace(ch, received=received), keys) if each.txid == txid]
     second = {each.from_output: each for each in spent.second}
     for claim in sorted(claims, key=lambda each: each.output_index):
         first = _first_stage(ch, spent, claim, has_second=claim.output_index in second)

@@ -75,7 +75,7 @@ def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> t
         after, forgotten = output_unspent(ch, events.OutputUnspent(event.output_index, event.is_second))
         return after, effects or forgotten
     if event.is_second:
-        spent = _second_spent(ch.spent, event.output_index, event.height, transaction.txid(event.tx))
+        spent = _second_spent(ch.spent, event.output_index, event.height, transaction.txid_of(event.tx))
     else:
         outputs = ch.spent.outputs | {event.output_index: event.height}
         second = _second_stage(ch, keys, ch.spent, event)
@@ -87,7 +87,7 @@ def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> t
             outputs=outputs,
             second=(*_without(ch.spent, event.output_index), *second),
             preimage_outputs=tuple(sorted(revealed)),
-            spenders=ch.spent.spenders | {event.output_index: transaction.txid(event.tx)},
+            spenders=ch.spent.spenders | {event.output_index: transaction.txid_of(event.tx)},
         )
     return replace(ch, spent=spent), effects or (StoreChannel(),)
 
@@ -144,7 +144,7 @@ def _second_stage(
         if each.outpoint == outpoint and script and output.script == p2wsh(script):
             yield SecondStageOutput(
                 from_output=event.output_index,
-                txid=transaction.txid(event.tx),
+                txid=transaction.txid_of(event.tx),
                 output_index=place,
                 sat=output.sat,
                 height=event.height,
@@ -252,8 +252,8 @@ def _is_over(ch: Channel, spent: FundingSpend, ours: Collection[ClaimableOutput]
     waiting = (*ch.received.values(), *(ch.offered[htlc_id] for htlc_id in _undecided(ch)))
     expiry = max((htlc.cltv_expiry for htlc in waiting), default=0)
     calm_blocks = ch.height - max(*heights, expiry) + 1
-    name = spent.txid
-    taken = {(name, index) for index in spent.outputs}
+    txid = spent.txid
+    taken = {(txid, index) for index in spent.outputs}
     least_sat = WORTH_CLAIMING_SAT if calm_blocks < SMALL_OUTPUT_WAIT_BLOCKS else SMALL_SAT
     # bolt5.general.resolve
     left = [each for each in ours if each.outpoint not in taken and each.sat >= least_sat]

@@ -103,8 +103,8 @@ def _spent(
 ) -> tuple[Channel, Effects]:
     if ch.phase in _OVER:
         return ch, ()
-    name = transaction.txid(event.tx)
-    if children := [each for each in fundings.fundings(ch) if each.info.txid == name]:
+    txid = transaction.txid_of(event.tx)
+    if children := [each for each in fundings.fundings(ch) if each.info.txid == txid]:
         if children[0].splice is not None and not children[0].splice.tx:
             ch = signatures.with_signed_tx(ch, children[0], event.tx)
         # it may have replaced a close of this funding
@@ -137,11 +137,11 @@ def _possible_fundings(ch: Channel, spent: Funding, event: events.FundingSpent) 
     tx = transaction.parse(event.tx)
     if any(each.sequence > transaction.REPLACEABLE_SEQUENCE for each in tx.inputs):
         return ()  # no interactive transaction has such an input
-    name = transaction.txid(event.tx)
+    txid = transaction.txid_of(event.tx)
     return tuple(
         replace(
             spent,
-            info=FundingTxInfo(name, index, first_height=event.height or ch.height, height=event.height),
+            info=FundingTxInfo(txid, index, first_height=event.height or ch.height, height=event.height),
             sat=output.sat,
             index=spent.index + 1,
             remote_pubkey=b"",

@@ -112,11 +112,11 @@ def check_proposal(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptanc
 
 def check_transaction(ch: Channel, tx: SharedTransaction) -> None:
     """Raise NegotiationFailed if the peer could count a part of this transaction twice, hold it back, or spend ours on fees."""
-    name, local_sat = tx.txid, tx.parameters.local_sat
-    if any(each.info.txid == name for each in fundings.fundings(ch)):
+    txid, local_sat = tx.txid, tx.parameters.local_sat
+    if any(each.info.txid == txid for each in fundings.fundings(ch)):
         raise NegotiationFailed("the replacement is the same transaction")
     # With our splice-out presented as its own, the peer would still hold a valid commitment that charges it to us.
-    if any(each.txid == name and each.local_sat != local_sat for each in ch.splicing.aborted):
+    if any(each.txid == txid and each.local_sat != local_sat for each in ch.splicing.aborted):
         raise NegotiationFailed("this transaction was negotiated before, with other contributions")
     # It may be the funding of another channel of ours, whose equal splice-out the peer merges with this one.
     if tx.local_outputs and any(is_p2wsh(each.spent.script) for each in tx.remote_inputs):

@@ -55,7 +55,7 @@ class UtxoPool:
         ] = []  # with their inputs; their change is no PlannerUtxo yet
         self._unconfirmed: dict[int, list[tuple[int, Outpoint]]] = {each: [] for each in CHAIN_LIMITS}
         self._all_unconfirmed: list[tuple[int, Outpoint]] = []  # whether or not their chains have room
-        self._descendants = Counter([name for each in pendings for name in ancestry(each.inputs)])
+        self._descendants = Counter([txid for each in pendings for txid in ancestry(each.inputs)])
         self.count = len(coins)
         self.evicted = set[bytes]()  # txids that the plan replaces
 
@@ -127,8 +127,8 @@ class UtxoPool:
         return coin
 
     def add(self, bump: PlannedBump, inputs: Sequence[PlannerUtxo], ancestor_txids: Iterable[bytes]) -> None:
-        for name in ancestor_txids:
-            self._descendants[name] += 1
+        for txid in ancestor_txids:
+            self._descendants[txid] += 1
         self._planned.append((bump, inputs))
         self.count += len(bump.selection.change_sat)
 
@@ -153,12 +153,12 @@ def _change(bump: PlannedBump, inputs: Sequence[PlannerUtxo]) -> list[PlannerUtx
     for coin in {each.utxo.outpoint[0]: each for each in inputs if each.ancestors}.values():
         weight, paid_sat = weight + coin.utxo.ancestor_weight, paid_sat + coin.utxo.ancestor_fee_sat
         ancestors += coin.ancestors
-    names = ancestry(inputs) | {bump.name}
+    txids = ancestry(inputs) | {bump.name}
     return [
         PlannerUtxo(
             CandidateUtxo((bump.name, n), sat, CHANGE_SCRIPT, weight, paid_sat),
             ancestors,
-            names,
+            txids,
             bump.is_truc,
         )
         for n, sat in enumerate(chosen.change_sat)

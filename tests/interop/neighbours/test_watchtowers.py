@@ -16,7 +16,7 @@ from scenes import OPEN_S, at_rest, open_channel, pays
 from lnsim.peers.foreign.lnd import Lnd
 from node.backend.store import identity
 from node.backend.store.sqlite_store import DATABASE
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import parse, txid_of
 from node.channel.commitments import published
 from node.channel.model import decode
 from node.crypto.derivation import keys_with, node_secret
@@ -57,7 +57,7 @@ async def punished(chain, revoked: bytes):
     await chain.rpc.call("generateblock", await chain.rpc.call("getnewaddress"), [revoked.hex()])
     (name,) = await chain.mempool()
     penalty = parse(bytes.fromhex(await chain.rpc.call("getrawtransaction", name)))
-    assert {each.txid for each in penalty.inputs} == {txid(revoked)}
+    assert {each.txid for each in penalty.inputs} == {txid_of(revoked)}
     await chain.mine(1)
     assert (await chain.rpc.call("gettxout", name, 0, False))["confirmations"] == 1
     return name, penalty

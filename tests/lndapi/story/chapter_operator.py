@@ -4,7 +4,7 @@ import base64
 
 from lndapi.table import CALLS
 from node.bitcoin.psbt_editor import Psbt
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import parse, txid_of
 
 ELSEWHERE = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080"
 SCRIPT = bytes.fromhex("0014751e76e8199196d454941c45d1b3a323f1433bd6")
@@ -116,7 +116,7 @@ async def wallet_psbts(story):
     final = await story.me.call("FinalizePsbt", funded_psbt=funded["funded_psbt"])
     await story.step("finalize again", "FinalizePsbt", funded_psbt=final["signed_psbt"])
     await story.step("publish", "PublishTransaction", tx_hex=final["raw_final_tx"])
-    await story.in_mempool(txid(raw(final["raw_final_tx"]))[::-1].hex())
+    await story.in_mempool(txid_of(raw(final["raw_final_tx"]))[::-1].hex())
     await story.mine(1)
 
 
@@ -162,7 +162,7 @@ async def shims(story):
     story.record("first pending", await finish(story, to_alice, first, final))
     story.record("withheld", await story.hub.chain.call("getrawmempool"))
     story.record("last pending", await finish(story, to_bob, last, final))
-    await story.in_mempool(txid(raw(final["raw_final_tx"]))[::-1].hex())
+    await story.in_mempool(txid_of(raw(final["raw_final_tx"]))[::-1].hex())
     await story.mine(3)
     story.record("both open", await to_alice.take(1) + await to_bob.take(1))
 
@@ -199,14 +199,14 @@ async def blocks(story):
         "SendOutputs", sat_per_kw=1_000, outputs=[{"value": 40_000, "pk_script": SCRIPT}]
     )
     tx, hint = raw(sent["raw_tx"]), tip["block_height"]
-    await story.in_mempool(txid(tx)[::-1].hex())
+    await story.in_mempool(txid_of(tx)[::-1].hex())
     spend = parse(tx).inputs[0]
     parent = await story.me.call("GetTransaction", txid=spend.txid[::-1].hex())
     spent = {
         "outpoint": {"hash": spend.txid, "index": spend.vout},
         "script": bytes.fromhex(parent["output_details"][spend.vout]["pk_script"]),
     }
-    confirmed = {"txid": txid(tx), "script": SCRIPT, "num_confs": 2}
+    confirmed = {"txid": txid_of(tx), "script": SCRIPT, "num_confs": 2}
     await story.step("no hint", "RegisterConfirmationsNtfn", **confirmed)
     await story.mine(2)
     for call, fields in (("RegisterConfirmationsNtfn", confirmed), ("RegisterSpendNtfn", spent)):

@@ -6,7 +6,7 @@ from force_closes import close, left, mine, paid, rest, send
 from forwards import PREIMAGE, forward
 from wallets import ON_BOTH_WALLETS, ON_BUILTIN
 
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import parse, txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.commitments import published
@@ -93,7 +93,7 @@ async def test_a_cheater_loses_everything(bench) -> None:  # bolt5.revoked.balan
     assert left(record) == []
     cheated = parse(revoked).outputs
     assert all(
-        bench.chain.chain.coin((txid(revoked), index)) is None
+        bench.chain.chain.coin((txid_of(revoked), index)) is None
         for index, output in enumerate(cheated)
         if output.sat > 330
     )
@@ -111,7 +111,7 @@ async def test_a_cheater_loses_pending_htlcs_too(bench) -> None:
     await send(bench, revoked)
     await mine(bench)
     assert left(record).count("penalty") == 2
-    cheated = txid(revoked)
+    cheated = txid_of(revoked)
     taken = [sum(i.txid == cheated for i in entry.tx.inputs) for entry in bench.chain.chain.mempool]
     assert taken.count(1) >= 2, "each with a transaction of its own"
     assert max(taken) == 1
@@ -203,7 +203,7 @@ async def test_a_commitment_that_pays_too_little_is_pushed_by_its_anchor(bench, 
     bench.backend.chain.sweeper.look()
     await rest(bench)
     (child,) = [
-        e.tx for e in chain.mempool.entries.values() if txid(commitment) in {i.txid for i in e.tx.inputs}
+        e.tx for e in chain.mempool.entries.values() if txid_of(commitment) in {i.txid for i in e.tx.inputs}
     ]
     assert child
     chain.mempool.remove(
@@ -211,7 +211,7 @@ async def test_a_commitment_that_pays_too_little_is_pushed_by_its_anchor(bench, 
     )  # full, or bitcoind was restarted: fees need not rise for it to come back
     bench.backend.chain.sweeper.look()
     await rest(bench)
-    assert any(txid(commitment) in {i.txid for i in entry.tx.inputs} for entry in chain.mempool)
+    assert any(txid_of(commitment) in {i.txid for i in entry.tx.inputs} for entry in chain.mempool)
     await mine(bench)
     assert record.channel.spent.height
     chain.fee_estimates.clear()

@@ -16,7 +16,7 @@ from wallets import ON_BOTH_WALLETS, ON_BUILTIN, ONLY_BITCOIND
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError
 from node.backend.store.store import StoreUnavailable
 from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid_of
 from node.channel import deadlines
 from node.channel import effects as fx
 from node.channel import events as ev
@@ -86,7 +86,7 @@ async def test_an_htlc_that_no_commitment_has_an_output_for_waits_for_none(road)
 def child_of(road, commitment: bytes):
     """What is in the mempool to push it."""
     children = [
-        e for e in road.bench.chain.chain.mempool if txid(commitment) in {i.txid for i in e.tx.inputs}
+        e for e in road.bench.chain.chain.mempool if txid_of(commitment) in {i.txid for i in e.tx.inputs}
     ]
     return children[0] if children else None
 
@@ -115,7 +115,7 @@ async def test_a_commitment_that_pays_enough_is_pushed_by_nobody(road):
     await road.forward(SECRET)
     await close(road.bench, road.bob)
     ours = published(road.channel(road.bob), road.bench.record(road.bob).keys)
-    assert txid(ours) in road.bench.chain.chain.mempool
+    assert txid_of(ours) in road.bench.chain.chain.mempool
     assert child_of(road, ours) is None
 
 
@@ -177,16 +177,16 @@ async def test_a_replaced_time_out_is_back_before_the_next_block(road):
     await road.mine(20)
     await empty(road, 1)
     claim = seen(road.bob.half, ours, road.height)
-    (place,) = [index for name, index in mempool.spenders if name == txid(ours)]
+    (place,) = [index for name, index in mempool.spenders if name == txid_of(ours)]
 
     async def vanished() -> None:
-        mempool.remove(mempool.spenders[txid(ours), place])
-        await bench.until(lambda: (txid(ours), place) in mempool.spenders)
+        mempool.remove(mempool.spenders[txid_of(ours), place])
+        await bench.until(lambda: (txid_of(ours), place) in mempool.spenders)
 
     await vanished()
     road.bob.do(road.bob.half, ev.Fulfill(0, SECRET))
     claim = spending(road.bob.half, seen(road.bob.half, ours, road.height)["success"])
-    mempool.remove(mempool.spenders[txid(ours), place])
+    mempool.remove(mempool.spenders[txid_of(ours), place])
     await bench.chain.client("").send_raw_transaction(claim)
     await bench.until(lambda: bool(road.alice.told(fx.HtlcFulfilled)))
     await vanished()
@@ -205,7 +205,7 @@ async def test_a_peer_that_fills_the_family_of_its_commitment_does_not_shut_us_o
     hook = anchor(road.bob.channel, theirs)
     inputs = (
         TxIn(hook.txid, hook.output_index),
-        TxIn(txid(funded.tx), funded.output_index, witness=(b"\x51",)),
+        TxIn(txid_of(funded.tx), funded.output_index, witness=(b"\x51",)),
     )
     left_sat = 99_000
     bare = Transaction(2, inputs, (TxOut(left_sat, open_to_all),), 0).serialize()
@@ -213,13 +213,13 @@ async def test_a_peer_that_fills_the_family_of_its_commitment_does_not_shut_us_o
     for _ in range(24):
         await bench.chain.client("").send_raw_transaction(last)
         left_sat -= 200
-        spent = TxIn(txid(last), 0, witness=(b"\x51",))
+        spent = TxIn(txid_of(last), 0, witness=(b"\x51",))
         last = Transaction(2, (spent,), (TxOut(left_sat, open_to_all),), 0).serialize()
     await rest(bench)
     bench.backend.chain.sweeper.look()
     await rest(bench)
-    children = {e.tx.txid for e in chain.mempool if txid(theirs) in {i.txid for i in e.tx.inputs}}
-    assert len(children - {txid(first)}) == 1, "ours, beside Bob's"
+    children = {e.tx.txid for e in chain.mempool if txid_of(theirs) in {i.txid for i in e.tx.inputs}}
+    assert len(children - {txid_of(first)}) == 1, "ours, beside Bob's"
 
 
 @ON_BOTH_WALLETS
@@ -423,9 +423,9 @@ async def test_a_preimage_for_a_closed_channel_is_used_before_the_next_block(roa
         if output.sat == AMOUNT_MSAT // 1_000 + 200
     ]
     mempool = road.bench.chain.chain.mempool
-    assert (txid(theirs), place) not in mempool.spenders
+    assert (txid_of(theirs), place) not in mempool.spenders
     road.bob.do(road.bob.half, ev.Fulfill(0, SECRET))
-    await road.bench.until(lambda: (txid(theirs), place) in mempool.spenders)
+    await road.bench.until(lambda: (txid_of(theirs), place) in mempool.spenders)
 
 
 @pytest.mark.parametrize("has_htlc", [True, False])
@@ -441,7 +441,7 @@ async def test_a_commitment_that_the_mempool_would_not_have_comes_in_with_its_ch
         with pytest.raises(BitcoindRpcError, match="min fee not met"):
             await road.bench.chain.client("").send_raw_transaction(ours)
         await close(road.bench, road.bob)
-        await road.bench.until(lambda: txid(ours) in mempool)
+        await road.bench.until(lambda: txid_of(ours) in mempool)
         assert child_of(road, ours)
     finally:
         mempool.min_sat_per_kvb = 0

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from node.bitcoin.addresses import address_of, script_of
 from node.bitcoin.psbt import template
 from node.bitcoin.psbt_editor import Psbt
-from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid_of
 from node.channel.commitments import published
 from node.channel.model import ChannelLifecycle, FundingTxInfo
 from node.channel.opening import _with_first_balances, sign_first
@@ -177,7 +177,7 @@ async def test_a_peers_open_that_names_our_output_is_no_signature_for_it(rig):
     tx = await paying(rig, opened)
     await rig.ask("cancelpsbt", open_id=opened["open_id"])
     index = [output.sat for output in parse(tx).outputs].index(SAT)
-    await inbound(rig, rig.bob, txid(tx), index)
+    await inbound(rig, rig.bob, txid_of(tx), index)
     with pytest.raises(Refused, match=f"pays the open {opened['open_id']}"):
         await rig.ask("broadcast", tx=tx.hex())
 

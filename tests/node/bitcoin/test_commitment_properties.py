@@ -27,7 +27,7 @@ from node.bitcoin.transaction import (
     TxOut,
     parse,
     sighash,
-    txid,
+    txid_of,
     weight,
 )
 from node.crypto.keys import public_key, sign
@@ -136,7 +136,7 @@ def test_every_byte_and_hash_is_libwallys(
     if parsed.outputs:  # libwally refuses to write what nobody could spend
         assert parsed.serialize() == commitment.tx
     script = funding_script(side.holder_funding_point, side.other_funding_point)
-    assert commitment.txid == txid(commitment.tx)
+    assert commitment.txid == txid_of(commitment.tx)
     assert commitment.sighash == sighash(commitment.tx, 0, script, FUNDING_SAT)  # bolt3.signatures.all
     kind = side.form.other_sighash
     for htlc in commitment.htlcs:

@@ -9,7 +9,7 @@ from node.bitcoin.block import (
     parse_transaction,
     serialize_transaction,
 )
-from node.bitcoin.transaction import TxIn, TxOut, parse, txid, weight
+from node.bitcoin.transaction import TxIn, TxOut, parse, txid_of, weight
 from node.errors import MalformedMessage
 
 COIN, PAID = TxIn(b"c" * 32, 0), TxOut(1_000, b"\0\x14" + bytes(20))
@@ -49,7 +49,7 @@ def test_what_a_block_can_hold_is_parsed(name):
     for tx in (mined, parse.__wrapped__(raw)):  # not cached: it is large
         assert (tx.version, list(tx.inputs), list(tx.outputs)) == (version, inputs, outputs)
         assert tx.locktime == locktime
-    assert (mined.txid, mined.weight) == (txid(raw), weight(raw)), "libwally agrees"
+    assert (mined.txid, mined.weight) == (txid_of(raw), weight(raw)), "libwally agrees"
     assert mined.weight < MAX_BLOCK_WEIGHT
 
 

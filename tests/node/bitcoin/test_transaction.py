@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.bitcoin.scripts import funding_script, p2wpkh, p2wsh
-from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, script_signature, txid, weight
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, script_signature, txid_of, weight
 from node.crypto.hashes import hash256
 from node.crypto.keys import public_key, sign
 from node.errors import MalformedMessage
@@ -49,10 +49,10 @@ def test_the_funding_transaction_vector() -> None:
         TxOut(FUNDING["change_sat"], p2wpkh(public_key(secret))),
     )
     coin = bytes.fromhex(FUNDING["input_txid"])[::-1]
-    assert txid(bytes.fromhex(FUNDING["coinbase_tx"])) == coin
+    assert txid_of(bytes.fromhex(FUNDING["coinbase_tx"])) == coin
     tx = Transaction(2, (TxIn(coin, 0, script_sig=script_sig(coin, outputs, secret)),), outputs, 0)
     assert tx.serialize().hex() == FUNDING["tx"]
-    assert txid(tx.serialize())[::-1].hex() == FUNDING["txid"]
+    assert txid_of(tx.serialize())[::-1].hex() == FUNDING["txid"]
 
 
 def script_sig(coin: bytes, outputs: tuple[TxOut, ...], secret: bytes) -> bytes:
@@ -75,14 +75,14 @@ def test_what_is_written_reads_back(tx: Transaction) -> None:
         tx.outputs,
         tx.locktime,
     ).serialize()
-    assert txid(data) == hash256(stripped)
+    assert txid_of(data) == hash256(stripped)
     assert weight(data) == 3 * len(stripped) + len(data)
 
 
 @settings(max_examples=50)
 @given(st.binary(max_size=200))
 def test_garbage_is_malformed(data: bytes) -> None:
-    for read in (parse, txid):
+    for read in (parse, txid_of):
         with pytest.raises(MalformedMessage):
             read(data)
 

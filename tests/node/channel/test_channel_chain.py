@@ -4,7 +4,7 @@ import pytest
 from channel_pair import ANCHORS, FEERATES, HEIGHT, Pair
 from msgspec.structs import replace
 
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel import effects as fx
 from node.channel.chain import COINBASE_MATURITY, commitment_number
 from node.channel.commitments import published
@@ -90,7 +90,7 @@ def test_while_the_peers_commitment_waits_for_a_block_we_can_publish_ours():
     alice = pair.alice
     alice.do(FundingSpent(published(pair.bob.channel, pair.bob.keys)))
     effects = alice.do(ForceClose(7, "the operator asked for it"))
-    assert [txid(tx) for tx in published_by(effects)] == [alice.channel.local_commit.txid]
+    assert [txid_of(tx) for tx in published_by(effects)] == [alice.channel.local_commit.txid]
     assert effects[-1] == fx.CommandReply(7)
 
 
@@ -105,8 +105,8 @@ def test_a_close_that_left_its_block_and_the_mempool_is_made_by_us():
     alice.do(FundingSpent(theirs))
     assert not alice.told(fx.PublishTx)[1:], "it is still on its way"
     ours = [alice.channel.local_commit.txid]
-    assert [txid(tx) for tx in published_by(alice.do(FundingUnspent()))] == ours
-    assert [txid(tx) for tx in published_by(alice.do(ForceClose(8, "once more")))] == ours
+    assert [txid_of(tx) for tx in published_by(alice.do(FundingUnspent()))] == ours
+    assert [txid_of(tx) for tx in published_by(alice.do(ForceClose(8, "once more")))] == ours
 
 
 def test_a_channel_that_holds_nothing_of_ours_is_kept_until_the_chain_has_its_end():  # bolt5.failing.keep

@@ -7,7 +7,7 @@ from dual_pair import FEATURES, HEIGHT, DualPair, changing
 from msgspec.structs import replace
 
 from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import parse, txid, weight
+from node.bitcoin.transaction import parse, txid_of, weight
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.admission import AdmissionRules
@@ -149,7 +149,7 @@ def test_any_attempt_may_confirm(winner):
     # bolt2.tx_init_rbf.answer, bolt2.tx_init_rbf.our_contribution, bolt2.tx_init_rbf.our_conflict
     assert pair.b.sent(bolt2.TxAckRbf) == [bolt2.TxAckRbf(pair.a.ch.channel_id, 200_000)]
     assert pair.a.told(fx.Contribute)[-1].request.previous == txs[:2]
-    assert txid(pair.a.told(fx.PublishTx)[-1].tx) == txs[2].txid
+    assert txid_of(pair.a.told(fx.PublishTx)[-1].tx) == txs[2].txid
 
     pair.confirm(txs[winner])
 

@@ -7,7 +7,7 @@ from town import elapse
 
 from lnsim.stages.world.loop import run
 from node.bitcoin.justice import BLOB_SIZE, hint_of
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import parse, txid_of
 from node.channel import fundings
 from node.channel.commitments import published
 from node.tower import lookout
@@ -189,7 +189,7 @@ def test_false_states_under_the_same_hint_do_not_hide_ours(is_public, monkeypatc
     async def story():
         async with guarded(has_tower=False) as scene:
             host = await scene.new_tower(public={"listen": "127.0.0.1:9912"})
-            store, hint = host.tower.store, hint_of(txid(scene.commitment()))
+            store, hint = host.tower.store, hint_of(txid_of(scene.commitment()))
             false = store.create(TowerSession(0, b"cheater", is_public, "", 6, 1_000, 9, 0))
             store.add(false, [(sequence, hint, bytes(BLOB_SIZE)) for sequence in range(1, 6)])
             public = f"{host.tower.public_key.hex()}@127.0.0.1:9912"

@@ -21,7 +21,7 @@ from node.backend.payments.receiving import InvoiceRecord
 from node.backend.payments.sending import PaymentRecord
 from node.backend.store.store import StoreUnavailable
 from node.backend.store.tables import CHANNEL_OF_ID
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel import views
 from node.channel.events import PeerDisconnected
 from node.channel.fundings import on_candidates
@@ -274,14 +274,14 @@ def unstored(live: Backend, runtime: Runtime) -> Iterator[str]:
 
 def premature(live: Backend, tx: bytes) -> Iterator[str]:
     """Checks "store, then publish": a funding, splice or commitment was broadcast before its channel was stored."""
-    name = txid(tx)
+    txid = txid_of(tx)
     for channel_id, record in live.channels.by_id.items():
         channel = record.channel
-        is_funding = any(each[0] == name for each in channel.funding_outpoints)
-        if is_funding or (channel.local_commit is not None and channel.local_commit.txid == name):
+        is_funding = any(each[0] == txid for each in channel.funding_outpoints)
+        if is_funding or (channel.local_commit is not None and channel.local_commit.txid == txid):
             stored = [decode(row.data) for row in CHANNEL_OF_ID.read(live.store, channel_id)]
             if is_funding:
-                stored = [each for each in stored if name in dict(each.funding_outpoints)]
+                stored = [each for each in stored if txid in dict(each.funding_outpoints)]
             if {each.phase for each in stored} <= set(OPENING if is_funding else UPDATING):
                 yield f"{'the funding' if is_funding else 'a commitment'} of {channel_id.hex()[:8]}, and has not stored that"
 

@@ -22,7 +22,7 @@ from node.bitcoin.addresses import address_of
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.psbt import signed_transaction, template
 from node.bitcoin.scripts import p2wsh
-from node.bitcoin.transaction import TxOut, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid_of
 from node.channel.model import ChannelLifecycle
 from node.channel.onchain.claim_fees import fee_sat
 from node.channel.open_checks import LARGE_FUNDING_SAT
@@ -221,11 +221,11 @@ class OpeningHandlers(Handlers):
                 else max_fee_sat
             )
             async with self._node.chain.precedence.own():
-                name = await self._node.openings.bump(record, feerate_per_kw, most_sat)
-            _check_signed(record, name)
-            await self._node.chain.publisher.tried(name)
+                txid = await self._node.openings.bump(record, feerate_per_kw, most_sat)
+            _check_signed(record, txid)
+            await self._node.chain.publisher.tried(txid)
             shown = record.channel.channel_id.hex()
-            return {"channel_id": shown, "funding_txid": name[::-1].hex(), "channel_ids": [shown]}
+            return {"channel_id": shown, "funding_txid": txid[::-1].hex(), "channel_ids": [shown]}
 
         return await self._node.once.run(key, "bumpopen", (channel_id, feerate_per_kw), work)
 
@@ -315,7 +315,7 @@ class OpeningHandlers(Handlers):
     async def _check_unsent(self, funding: PsbtFundingFlow, tx: bytes) -> None:
         """A transaction that cannot confirm would leave a channel that never opens. Raises Refused."""
         client, fundings = self._node.client, self._node.chain.fundings
-        if await client.txout(txid(tx), funding.indexes(tx)[0]) is not None:
+        if await client.txout(txid_of(tx), funding.indexes(tx)[0]) is not None:
             return  # broadcast too early: only the peers' signatures can save the funds now
         self._node.openings.external.check_safe(funding, tx)
         for spend in parse(tx).inputs:
@@ -329,16 +329,16 @@ class OpeningHandlers(Handlers):
         await self._node.chain.conflicts.note_ancestors(parse_transaction(tx))
 
 
-def _check_signed(record: ChannelRecord, name: bytes) -> None:
+def _check_signed(record: ChannelRecord, txid: bytes) -> None:
     """Raise AlreadyDone if only we have signed this dual-funded transaction: the peer may still publish it."""
     ch = record.channel
     if (
         ch.dual
         and not ch.depth
-        and any(each.tx.txid == name and not each.is_complete for each in ch.dual.signed)
+        and any(each.tx.txid == txid and not each.is_complete for each in ch.dual.signed)
     ):
         raise AlreadyDone(
-            f"we have signed {name[::-1].hex()} and the peer has not, so it may still confirm; `channels` shows "
+            f"we have signed {txid[::-1].hex()} and the peer has not, so it may still confirm; `channels` shows "
             f"channel {ch.channel_id.hex()}",
             error_code=ErrorCode.OUTCOME_UNKNOWN,
         )

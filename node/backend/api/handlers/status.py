@@ -112,20 +112,22 @@ class StatusHandlers(Handlers):
         if height is not None and block_hash is not None:
             raise Invalid("block_hash: cannot be combined with height; give one of them")
         if block_hash is not None:
-            name = arguments.hex_bytes(block_hash, "block_hash")[::-1]
-            if (parent := await client.previous_block(name)) is None and name != self._node.chain_hash:
+            hash_bytes = arguments.hex_bytes(block_hash, "block_hash")[::-1]
+            if (
+                parent := await client.previous_block(hash_bytes)
+            ) is None and hash_bytes != self._node.chain_hash:
                 raise DoesNotExist(f"block_hash: bitcoind has no such block: {block_hash}")
             height = 0 if parent is None else parent.height + 1
         elif height is None:
-            height, name = tip.height, tip.hash
+            height, hash_bytes = tip.height, tip.hash
         elif 0 <= height <= tip.height and (active := (await client.block_hashes([height]))[0]) is not None:
-            name = active
+            hash_bytes = active
         else:
             raise DoesNotExist(f"height: {height} is out of range; use 0 to {tip.height}")
-        data = await client.block(name) if raw else None
+        data = await client.block(hash_bytes) if raw else None
         if raw and data is None:
             raise DoesNotExist(f"raw: bitcoind does not have block {height}; it may be pruned")
-        return {"height": height, "hash": name[::-1].hex(), "raw": data.hex() if data else None}
+        return {"height": height, "hash": hash_bytes[::-1].hex(), "raw": data.hex() if data else None}
 
     async def loglevel(self, *, level: LogLevel | None) -> LogLevelInfo:
         if level is not None:

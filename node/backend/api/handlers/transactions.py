@@ -21,8 +21,7 @@ from node.bitcoin.addresses import address_of
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.psbt import psbt_bytes
 from node.bitcoin.psbt_editor import Psbt
-from node.bitcoin.transaction import TxOut, parse, txid
-from node.bitcoin.transaction import txid as txid_of
+from node.bitcoin.transaction import TxOut, parse, txid_of
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, MalformedMessage, Refused
 from node.payment.request import onchain_address
@@ -302,7 +301,7 @@ class TransactionHandlers(Handlers):
 def _details(found: TxOwnership, network: str) -> TransactionDetails:
     tx = parse(found.tx)
     return {
-        "txid": txid(found.tx)[::-1].hex(),
+        "txid": txid_of(found.tx)[::-1].hex(),
         "tx": found.tx.hex(),
         "inputs": [
             {

@@ -222,7 +222,7 @@ class BitcoindWallet:
         tip = (await self.best_block()).hash
         entries = (await self.rpc.call("listsinceblock", hex_of(tip)))["transactions"]
         live = (each for each in entries if each["confirmations"] == 0 and not each.get("abandoned"))
-        return [hash_of(name) for name in dict.fromkeys(each["txid"] for each in live)]
+        return [hash_of(txid) for txid in dict.fromkeys(each["txid"] for each in live)]
 
     async def wallet_transaction(self, txid: bytes) -> bytes:
         return bytes.fromhex((await self.rpc.call("gettransaction", hex_of(txid)))["hex"])
@@ -234,16 +234,16 @@ class BitcoindWallet:
         for entry in listed["transactions"]:
             if entry["confirmations"] >= 0 and entry["category"] not in UNSPENDABLE:
                 by_txid.setdefault(entry["txid"], []).append(entry)
-        unconfirmed = [name for name, entries in by_txid.items() if not entries[0]["confirmations"]]
-        for name in unconfirmed:
+        unconfirmed = [txid for txid, entries in by_txid.items() if not entries[0]["confirmations"]]
+        for txid in unconfirmed:
             # it may have been mined since the list was made
-            if await self.mempool_entry(hash_of(name)) is None and not await self._is_confirmed(name):
-                del by_txid[name]
+            if await self.mempool_entry(hash_of(txid)) is None and not await self._is_confirmed(txid):
+                del by_txid[txid]
         found = []
-        async for names in in_batches(by_txid, MAX_TRANSACTIONS_ASKED):
-            replies = await self.rpc.batch([("gettransaction", [name]) for name in names])
-            for name, reply in zip(names, replies, strict=True):
-                found.append(_wallet_transaction(result_of(reply), by_txid[name]))
+        async for txids in in_batches(by_txid, MAX_TRANSACTIONS_ASKED):
+            replies = await self.rpc.batch([("gettransaction", [txid]) for txid in txids])
+            for txid, reply in zip(txids, replies, strict=True):
+                found.append(_wallet_transaction(result_of(reply), by_txid[txid]))
         return found
 
     async def _is_confirmed(self, wallet_txid: str) -> bool:
@@ -299,19 +299,19 @@ class BitcoindWallet:
 
     async def raw_wallet_transactions(self, txids: Iterable[bytes]) -> dict[bytes, bytes]:
         wanted = list(txids)
-        replies = await self.rpc.batch([("gettransaction", [hex_of(name)]) for name in wanted])
+        replies = await self.rpc.batch([("gettransaction", [hex_of(txid)]) for txid in wanted])
         found = zip(wanted, map(found_in, replies), strict=True)
-        return {name: bytes.fromhex(each["hex"]) for name, each in found if each is not None}
+        return {txid: bytes.fromhex(each["hex"]) for txid, each in found if each is not None}
 
     async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[TxOwnership]:
         parsed = [parse_transaction(tx) for tx in txs]
         parents = await self.raw_wallet_transactions({each.txid for tx in parsed for each in tx.inputs})
         wanted = {each.outpoint for tx in parsed for each in tx.inputs}
         spent = {
-            (name, index): output
-            for name, raw in parents.items()
+            (txid, index): output
+            for txid, raw in parents.items()
             for index, output in enumerate(parse_transaction(raw).outputs)
-            if (name, index) in wanted
+            if (txid, index) in wanted
         }
         scripts = {output.script for tx in parsed for output in tx.outputs}
         ours = await self._our_scripts(scripts | {output.script for output in spent.values()}, network)

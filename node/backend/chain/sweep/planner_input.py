@@ -111,14 +111,14 @@ class PlannerInputBuilder:
             spenders |= {anchor: state.our_child for anchor, state in self._shared.items()}
         except Refused:
             spenders = {each: bid.txid if (bid := self._sweeps.get(each)) else None for each in anchors}
-        self._children = {each: name for each, name in spenders.items() if name}
+        self._children = {each: txid for each, txid in spenders.items() if txid}
         for stuck in demand.stuck:
-            if stuck.anchor is None or (name := self._children.get(anchor := stuck.anchor.outpoint)) is None:
+            if stuck.anchor is None or (txid := self._children.get(anchor := stuck.anchor.outpoint)) is None:
                 continue
-            is_known = anchor in known and self._sweeps.is_ours(anchor, name)
-            self.spends[anchor] = known[anchor] if is_known else await self._spends(name)
-            await self._link(name, [each for each in self.spends[anchor] if each[0] != anchor[0]])
-            self._truc |= {name} if stuck.is_truc else set()
+            is_known = anchor in known and self._sweeps.is_ours(anchor, txid)
+            self.spends[anchor] = known[anchor] if is_known else await self._spends(txid)
+            await self._link(txid, [each for each in self.spends[anchor] if each[0] != anchor[0]])
+            self._truc |= {txid} if stuck.is_truc else set()
         claimed = {due.claim.outpoint for due in demand.dues}
         for due in demand.dues:
             ours = due.spender if self._sweeps.is_ours(due.claim.outpoint, due.spender) else None
@@ -136,15 +136,15 @@ class PlannerInputBuilder:
         for utxo in self._contributed.pop(EVICTED, []):
             (self._free if utxo in unwanted else self._contributed.setdefault(EVICTED, [])).append(utxo)
 
-    async def _spends(self, name: bytes) -> frozenset[Outpoint]:
-        tx = self._publisher.claim(name)
+    async def _spends(self, txid: bytes) -> frozenset[Outpoint]:
+        tx = self._publisher.claim(txid)
         with suppress(Refused):
-            tx = tx or await self._client.raw_transaction(name)
+            tx = tx or await self._client.raw_transaction(txid)
         return frozenset(each.outpoint for each in parse(tx).inputs) if tx else frozenset()
 
-    async def _link(self, name: bytes, outpoints: Collection[Outpoint]) -> None:
-        self._inputs[name] = await self._coins.inputs_of(sorted(outpoints), self._mempool)
-        self._mempool.link(name, self._inputs[name])
+    async def _link(self, txid: bytes, outpoints: Collection[Outpoint]) -> None:
+        self._inputs[txid] = await self._coins.inputs_of(sorted(outpoints), self._mempool)
+        self._mempool.link(txid, self._inputs[txid])
 
     async def look_for_withdrawals(self, unpaid: Collection[Outpoint]) -> bool:
         """Load the wallet's unconfirmed withdrawals, and return whether a fee bump could replace any.
@@ -160,11 +160,11 @@ class PlannerInputBuilder:
             self._withdrawals |= children
         if self._contributed and self._demand.is_late(unpaid):
             rivals = {each.rival.txid for each in self._shared.values() if each.rival}
-            for name, inputs in self._contributed.items():
-                if name not in rivals:
-                    self._withdrawals.setdefault(name, []).extend(inputs)
-        for name, inputs in self._withdrawals.items():
-            self._mempool.link(name, inputs)
+            for txid, inputs in self._contributed.items():
+                if txid not in rivals:
+                    self._withdrawals.setdefault(txid, []).extend(inputs)
+        for txid, inputs in self._withdrawals.items():
+            self._mempool.link(txid, inputs)
         return bool(self._withdrawals)
 
     def _is_needed(self, outpoint: Outpoint) -> bool:
@@ -175,7 +175,7 @@ class PlannerInputBuilder:
     async def situation(self) -> PlannerInput:
         demand, mempool = self._demand, self._mempool
         # a child of a sweep would raise the price of its replacements, which only a deadline justifies
-        sweeps = frozenset(name for name, why in self._publisher.waiting.items() if why == CLAIM)
+        sweeps = frozenset(txid for txid, why in self._publisher.waiting.items() if why == CLAIM)
         sweeps -= self._inputs.keys()
         commitments = [await self._commitment(each) for each in demand.stuck]
         pendings: dict[bytes, ReplaceableTx] = {}
@@ -198,10 +198,10 @@ class PlannerInputBuilder:
             reserve_sat=demand.reserve_sat,
             has_seen_block=demand.height > self._sweeps.start_height,
             withdrawals=[
-                ReplaceableTx(txid=name, inputs=tuple(map(mempool.coin, inputs)))
-                if name == EVICTED
-                else replace(await mempool.pending(name, inputs), is_obsolete=name in self._obsolete)
-                for name, inputs in self._withdrawals.items()
+                ReplaceableTx(txid=txid, inputs=tuple(map(mempool.coin, inputs)))
+                if txid == EVICTED
+                else replace(await mempool.pending(txid, inputs), is_obsolete=txid in self._obsolete)
+                for txid, inputs in self._withdrawals.items()
             ],
         )
 
@@ -225,12 +225,12 @@ class PlannerInputBuilder:
         elif pending is not None and (child := self._child_of(pending.txid)) is not None:
             confirmed = (utxo for utxo in self._inputs.get(child, ()) if not utxo.ancestor_weight)
             pending = replace(pending, inputs=tuple(map(self._mempool.coin, confirmed)))  # evicted with it
-        if (name := self._children.get(anchor)) is not None:
-            pending = await self._ours(anchor, name)
+        if (txid := self._children.get(anchor)) is not None:
+            pending = await self._ours(anchor, txid)
             if pending.weight and not pending.is_doubted:
                 together = (found.fee_sat + pending.fee_sat) * 1_000 // (found.weight + pending.weight)
                 pending = replace(pending, feerate_per_kw=min(pending.feerate_per_kw, together))
-                self._sweeps.adopt(anchor, SweepTx(name, pending.feerate_per_kw))
+                self._sweeps.adopt(anchor, SweepTx(txid, pending.feerate_per_kw))
         else:  # what waits in its place has failed to confirm just as a child of ours would have
             rival_per_kw = pending.feerate_per_kw if pending and not pending.is_doubted else 0
             if (tried_per_kw := max(found.feerate_per_kw, rival_per_kw)) > self._sweeps.last(anchor, 0)[0]:
@@ -258,22 +258,22 @@ class PlannerInputBuilder:
     async def _htlc(
         self, due: SweepableOutput, pendings: dict[bytes, ReplaceableTx]
     ) -> HtlcFeeRequest | None:
-        outpoint, name, pending = due.claim.outpoint, due.spender, None
-        if name is not None and self._sweeps.is_ours(outpoint, name):
-            pending = pendings[name] = pendings.get(name) or await self._ours(outpoint, name)
-        elif name is not None and not self._sweeps.is_left_to_peer(due):
-            pending = replace(await self._mempool.pending(name, ()), is_rival=True)
-        elif name is not None and self._client.is_trusted:  # a fallback may have made it up
+        outpoint, txid, pending = due.claim.outpoint, due.spender, None
+        if txid is not None and self._sweeps.is_ours(outpoint, txid):
+            pending = pendings[txid] = pendings.get(txid) or await self._ours(outpoint, txid)
+        elif txid is not None and not self._sweeps.is_left_to_peer(due):
+            pending = replace(await self._mempool.pending(txid, ()), is_rival=True)
+        elif txid is not None and self._client.is_trusted:  # a fallback may have made it up
             return None
         found = replace(htlc_of(due.claim), pending=pending, is_rejected=outpoint in self._sweeps.rejected)
         return self._with_history(found, due.record)
 
-    async def _ours(self, outpoint: Outpoint, name: bytes) -> ReplaceableTx:
-        pending = await self._mempool.pending(name, self._inputs.get(name, ()))
+    async def _ours(self, outpoint: Outpoint, txid: bytes) -> ReplaceableTx:
+        pending = await self._mempool.pending(txid, self._inputs.get(txid, ()))
         if pending.weight and not pending.is_doubted:
             return pending
         known = self._sweeps.get(outpoint)  # an overstated feerate would end all bumping
-        return replace(pending, feerate_per_kw=known.feerate_per_kw if known and known.txid == name else 0)
+        return replace(pending, feerate_per_kw=known.feerate_per_kw if known and known.txid == txid else 0)
 
     def _with_history(self, request: R, record: ChannelRecord) -> R:
         last_per_kw, is_passed_over = self._sweeps.last(request.outpoint, self._demand.height)

@@ -115,8 +115,8 @@ class SharedAnchorLookup:
             return SharedAnchorState(is_in_mempool=True, our_child=child)
         return SharedAnchorState(is_in_mempool=True, rival=await self._rival(child))
 
-    async def _children(self, name: bytes, tx: bytes) -> list[bytes]:
-        outpoints = [(name, index) for index in range(len(parse(tx).outputs))]
+    async def _children(self, txid: bytes, tx: bytes) -> list[bytes]:
+        outpoints = [(txid, index) for index in range(len(parse(tx).outputs))]
         return list(dict.fromkeys(filter(None, await self._client.mempool_spenders(outpoints))))
 
     async def _is_ours(self, anchor: Outpoint, commitment: UnconfirmedCommitment, child: bytes) -> bool:
@@ -130,18 +130,22 @@ class SharedAnchorLookup:
             return True
         return await self._coins.is_ours(tx)
 
-    async def _rival(self, name: bytes) -> ReplaceableTx:
-        return replace(await self._mempool.pending(name, ()), is_rival=True)
+    async def _rival(self, txid: bytes) -> ReplaceableTx:
+        return replace(await self._mempool.pending(txid, ()), is_rival=True)
 
-    async def _conflict(self, name: bytes, commitment: UnconfirmedCommitment) -> SharedAnchorState | None:
+    async def _conflict(
+        self, spender_txid: bytes, commitment: UnconfirmedCommitment
+    ) -> SharedAnchorState | None:
         """Another commitment or a splice, at the feerate of its best child if that is higher than its own."""
         channel = commitment.record.channel
-        is_known = any(name == txid for txid, _ in channel.funding_outpoints)
-        is_known |= commitment.is_replacement and channel.spent is not None and channel.spent.txid == name
+        is_known = any(spender_txid == txid for txid, _ in channel.funding_outpoints)
+        is_known |= (
+            commitment.is_replacement and channel.spent is not None and channel.spent.txid == spender_txid
+        )
         if not (is_known or commitment.is_truc or self._client.is_trusted):  # a fallback may have made it up
             return None
-        rival, tx = await self._rival(name), await self._client.raw_transaction(name)
-        children = await self._children(name, tx) if tx else []
+        rival, tx = await self._rival(spender_txid), await self._client.raw_transaction(spender_txid)
+        children = await self._children(spender_txid, tx) if tx else []
         entries = [await self._mempool.entry(child) for child in children[:MAX_CHILDREN]]
         rates = (entry.package_per_kw for entry in entries if entry)
         return SharedAnchorState(

@@ -12,7 +12,7 @@ from msgspec import Struct
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient, MempoolEntry, Outpoint
 from node.backend.chain.publisher import TxPublisher
 from node.backend.channels.channels import ChannelRecord
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import parse, txid_of
 from node.channel.onchain.claim_fees import (
     INCREMENT_PER_KW,
     MAX_FEERATE_PER_KW,
@@ -112,11 +112,11 @@ class SweepTxTracker:
 
     async def _broadcast_again(self, outpoint: Outpoint, tried: dict[bytes, bool]) -> bytes | None:
         """Rebroadcast a stored sweep of this output. It is signed, so a locked wallet does not matter."""
-        for name in self._publisher.claims_of(outpoint):
-            if name not in tried:
-                tried[name] = await self._publisher.resend_claim(name)
-            if tried[name]:
-                return name
+        for txid in self._publisher.claims_of(outpoint):
+            if txid not in tried:
+                tried[txid] = await self._publisher.resend_claim(txid)
+            if tried[txid]:
+                return txid
         return None
 
     async def _note(self, claim: ClaimableOutput, spender: bytes | None) -> None:
@@ -127,7 +127,7 @@ class SweepTxTracker:
         if spender is not None and self._publisher.claim(spender) is None:
             await self._recognize(claim, spender)
         stored = self._publisher.claims_of(outpoint)
-        self._publisher.drop_claims(name for name in stored if name != spender)
+        self._publisher.drop_claims(txid for txid in stored if txid != spender)
         if (known := self._bids.pop(outpoint, None)) is not None:
             self._offered.setdefault(outpoint, (known.feerate_per_kw, 0))
         if spender is not None and spender in stored:
@@ -156,12 +156,12 @@ class SweepTxTracker:
         """Our spend of this output is not in the mempool, or no longer."""
         self._bids.pop(outpoint, None)
 
-    async def entry(self, name: bytes) -> MempoolEntry | None:
+    async def entry(self, txid: bytes) -> MempoolEntry | None:
         """The mempool entry. None also if the lookup fails: bitcoind then judges our replacement."""
         try:
-            return await self._client.mempool_entry(name)
+            return await self._client.mempool_entry(txid)
         except Refused as error:
-            log.warning("mempool_entry_unknown", txid=name[::-1].hex(), error=str(error))
+            log.warning("mempool_entry_unknown", txid=txid[::-1].hex(), error=str(error))
             return None
 
     def last(self, outpoint: Outpoint, height: int) -> tuple[int, bool]:
@@ -240,7 +240,7 @@ class SweepTxTracker:
             self.obstacles |= why
             self.rejected |= why
             raise
-        sweep = SweepTx(txid(tx), feerate_per_kw)
+        sweep = SweepTx(txid_of(tx), feerate_per_kw)
         for claim in claims:
             self._bids[claim.outpoint] = sweep
             self.obstacles.pop(claim.outpoint, None)

@@ -36,7 +36,7 @@ from node.backend.chain.wallet.health import WalletHealth
 from node.backend.chain.wallet.replaced_withdrawals import give_up_replaced
 from node.backend.store.journal import Journal
 from node.bitcoin.block import parse_transaction
-from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Transaction, TxIn, parse, txid
+from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, Transaction, TxIn, parse, txid_of
 from node.channel.deadlines import CLOSE_BLOCKS
 from node.channel.model import Channel
 from node.channel.onchain.claim_fees import TARGETS, cpfp_estimate_per_kw, cpfp_feerate_per_kw, fee_sat, paced
@@ -110,7 +110,7 @@ class WalletFeeBumper:
             self.coins.foreign, self._generation = set(), self._health.generation
 
     async def abandon_dead(self) -> None:
-        await self.coins.abandon_dead(lambda name: self._publisher.claim(name) is not None)
+        await self.coins.abandon_dead(lambda txid: self._publisher.claim(txid) is not None)
 
     async def run(self, demand: WalletFeeDemand) -> None:
         """Plan and broadcast the bumps, with exclusive use of the wallet. Raises ChainUnavailable."""
@@ -141,14 +141,14 @@ class WalletFeeBumper:
             for tx in self._fundings.replaceable_contributions()
             if tx.is_unwanted or any(each.outpoint in in_use for each in tx.inputs)
         }
-        for name in [name for name, why in self._publisher.waiting.items() if why in (FUNDING, SPLICE)]:
-            if name in conflicts or await self._sweeps.entry(name) is not None:
+        for txid in [txid for txid, why in self._publisher.waiting.items() if why in (FUNDING, SPLICE)]:
+            if txid in conflicts or await self._sweeps.entry(txid) is not None:
                 continue
             try:
-                await self._evicted.readmit(name, script, rate, stake.sat * FUNDING_BUDGET_PERCENT // 100)
+                await self._evicted.readmit(txid, script, rate, stake.sat * FUNDING_BUDGET_PERCENT // 100)
             except Refused as error:
-                log.warning("not_pushed", txid=name[::-1].hex(), error=str(error))
-            if await self._sweeps.entry(name) is not None:
+                log.warning("not_pushed", txid=txid[::-1].hex(), error=str(error))
+            if await self._sweeps.entry(txid) is not None:
                 return True
         return False
 
@@ -249,14 +249,14 @@ class WalletFeeBumper:
 
         Stops and returns None if bitcoind does not answer, so that a hanging wallet costs only one timeout.
         """
-        names, known, count = {bump.name for bump in planned.bumps}, self._fundings.bump_inputs, 0
+        planned_names, known, count = {bump.name for bump in planned.bumps}, self._fundings.bump_inputs, 0
         sent: dict[bytes, bytes] = {}  # the transactions, by their names in the plan
         relayed, targets = known.all, demand.targets()
 
         def inputs_of(bump: PlannedBump) -> list[BumpInput]:
             claimed = bump.requests[0].outpoint
             channel_id = targets[claimed].record.channel.channel_id
-            real = (each.outpoint for each in bump.selection.inputs if each.outpoint[0] not in names)
+            real = (each.outpoint for each in bump.selection.inputs if each.outpoint[0] not in planned_names)
             return [
                 BumpInput(each, claimed, channel_id, demand.height)
                 for each in real
@@ -265,7 +265,7 @@ class WalletFeeBumper:
 
         known.set([*relayed, *(each for bump in planned.bumps for each in inputs_of(bump))])
         for bump in planned.bumps:
-            parents = {each.outpoint[0] for each in bump.selection.inputs} & names
+            parents = {each.outpoint[0] for each in bump.selection.inputs} & planned_names
             if not parents <= sent.keys():
                 continue
             real = _with_real_inputs(bump, sent)
@@ -377,7 +377,7 @@ class WalletFeeBumper:
             raise
         self._children[anchor.outpoint] = frozenset(each.outpoint for each in inputs)
         self._sweeps.offered(anchor.outpoint, chosen.feerate_per_kw)  # a rejected child is no attempt
-        self._sweeps.adopt(anchor.outpoint, SweepTx(txid(child), chosen.feerate_per_kw))
+        self._sweeps.adopt(anchor.outpoint, SweepTx(txid_of(child), chosen.feerate_per_kw))
         self._sweeps.obstacles.pop(anchor.outpoint, None)
         log.info(
             "pushed",
@@ -435,7 +435,7 @@ class WalletFeeBumper:
     async def _send_release(self, tx: bytes, bump: PlannedBump) -> bytes:
         with disputes_as_rejections():
             await self._client.send_raw_transaction(tx, is_child=True)
-        log.info("utxo_released", txid=txid(tx)[::-1].hex(), fee_sat=bump.selection.fee_sat)
+        log.info("utxo_released", txid=txid_of(tx)[::-1].hex(), fee_sat=bump.selection.fee_sat)
         return tx
 
     async def _may_broadcast(self, stuck: UnconfirmedCommitment) -> bool:
@@ -460,21 +460,23 @@ class WalletFeeBumper:
         return True
 
 
-async def _keep(sending: Awaitable[bytes | None], sent: dict[bytes, bytes], name: bytes) -> None:
+async def _keep(sending: Awaitable[bytes | None], sent: dict[bytes, bytes], planned_name: bytes) -> None:
     if (tx := await sending) is not None:
-        sent[name] = tx
+        sent[planned_name] = tx
 
 
 def _with_real_inputs(bump: PlannedBump, sent: Mapping[bytes, bytes]) -> PlannedBump:
     """Replace inputs that spend planned change by the real outputs, which are their parent's last."""
     inputs = []
     for utxo in bump.selection.inputs:
-        name, index = utxo.outpoint
-        if name not in sent:
+        planned_name, index = utxo.outpoint
+        if planned_name not in sent:
             inputs.append(utxo)
             continue
-        outputs = parse(sent[name]).outputs
+        outputs = parse(sent[planned_name]).outputs
         change = [n for n, each in enumerate(outputs) if each.script == outputs[-1].script]
         assert outputs[change[index]].sat == utxo.sat, "it was built as planned"
-        inputs.append(replace(utxo, outpoint=(txid(sent[name]), change[index]), script=outputs[-1].script))
+        inputs.append(
+            replace(utxo, outpoint=(txid_of(sent[planned_name]), change[index]), script=outputs[-1].script)
+        )
     return replace(bump, selection=replace(bump.selection, inputs=tuple(inputs)))

@@ -382,16 +382,16 @@ class BuiltinWallet:
         await self._journal.stored()
 
     def _abandon(self, txid: bytes) -> None:
-        known, name = self._known(txid), txid[::-1].hex()
+        known, txid_hex = self._known(txid), txid[::-1].hex()
         if known.height or self.tracker.is_in_mempool(txid) or txid in self.sync.sending:
-            raise Refused(f"txid: {name} is in a block or in the mempool, and cannot be abandoned")
+            raise Refused(f"txid: {txid_hex} is in a block or in the mempool, and cannot be abandoned")
         spent = (each.outpoint for parent in self.tracker.ancestors(txid) for each in parent.tx.inputs)
         if txid in self.tracker.unconfirmed.conflicted or not self.tracker.unverified.isdisjoint(spent):
             raise Refused(
-                f"txid: {name} or a replacement has confirmed; `transactions` shows which, once no rescan is left"
+                f"txid: {txid_hex} or a replacement has confirmed; `transactions` shows which, once no rescan is left"
             )
         if self.tracker.funds_channel(txid):
-            raise Refused(f"txid: a channel's funding transaction needs {name}")
+            raise Refused(f"txid: a channel's funding transaction needs {txid_hex}")
         for each in self.tracker.descendants(txid):
             self.tracker.set_sent(each, is_sent=False)
         self.scanner.save()

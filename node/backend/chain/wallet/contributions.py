@@ -146,7 +146,7 @@ class Contributions:
             until_s = self._runtime.monotonic() + SELECTION_TIMEOUT_S
             self._selected[record] = _Selection(amounts, until_s, request.is_for_peer)
             self._update()
-        inputs = tuple(WalletInput(prevtxs[name], vout) for name, vout in amounts)
+        inputs = tuple(WalletInput(prevtxs[txid], vout) for txid, vout in amounts)
         return Contribution(inputs, (*request.outputs, *change), has_unconfirmed_input=not all(is_confirmed))
 
     async def _reused(
@@ -196,12 +196,12 @@ class Contributions:
         free = [] if request.coins else free
         while True:
             plan = contribution.plan(request, required, free, self._reserve.wanted_sat())
-            names = {each.outpoint[0] for each in plan.inputs}
-            raws = await self._wallets.current.raw_wallet_transactions(sorted(names))
+            txids = {each.outpoint[0] for each in plan.inputs}
+            raws = await self._wallets.current.raw_wallet_transactions(sorted(txids))
             prevtxs = {
-                name: bare for name, raw in raws.items() if len(bare := _bare(raw)) <= MAX_PREVTX_BYTES
+                txid: bare for txid, raw in raws.items() if len(bare := _bare(raw)) <= MAX_PREVTX_BYTES
             }
-            if not (unfit := names - prevtxs.keys()):
+            if not (unfit := txids - prevtxs.keys()):
                 return plan, prevtxs
             for each in (each for each in required if each.outpoint[0] in unfit):
                 raise Refused(
@@ -308,8 +308,8 @@ class Contributions:
 
     async def _round(self, feerate_per_kw: int) -> None:
         try:
-            for name in list(self.shared.signed):
-                await self.shared.follow(name, self._height())
+            for txid in list(self.shared.signed):
+                await self.shared.follow(txid, self._height())
         except Refused as error:  # again with the next block
             log.debug("not_seen", error=str(error))
             return

@@ -22,7 +22,7 @@ from node.backend.chain.wallet.fundings import WalletFunder, outpoint_text
 from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
 from node.bitcoin.block import parse_transaction
-from node.bitcoin.transaction import Transaction, parse, txid
+from node.bitcoin.transaction import Transaction, parse, txid_of
 from node.channel.onchain.claim_fees import BARE_WEIGHT
 from node.channel.onchain.fee_inputs import (
     CandidateUtxo,
@@ -61,18 +61,18 @@ class FundingReadmitter:
         return self._wallets.current
 
     async def readmit(
-        self, name: bytes, script: Callable[[], Awaitable[bytes]], feerate_per_kw: int, max_fee_sat: int
+        self, txid: bytes, script: Callable[[], Awaitable[bytes]], feerate_per_kw: int, max_fee_sat: int
     ) -> None:
         """Return an evicted funding to the mempool for a force close. Raises Refused.
 
         The commitment's own child cannot do it: a package has no grandparents. This never waits for an open
         or a withdrawal to end, and pays what it can.
         """
-        funding = self._funding(name)
+        funding = self._funding(txid)
         if funding is None or not await self._needs_child(funding) or not max_fee_sat:
             return
         async with self._fundings.exclusive():
-            if await self._client.mempool_entry(name) is not None:  # another caller came first
+            if await self._client.mempool_entry(txid) is not None:  # another caller came first
                 return
             if (change := await self._largest_change(funding)) is None:
                 return
@@ -85,11 +85,11 @@ class FundingReadmitter:
             child = await signed_child(self._wallet, chosen, await script())
             with disputes_as_rejections():
                 await self.send(change, child)
-        log.info("funding_readmitted", txid=name[::-1].hex(), fee_sat=chosen.fee_sat)
+        log.info("funding_readmitted", txid=txid[::-1].hex(), fee_sat=chosen.fee_sat)
 
-    def _funding(self, name: bytes) -> bytes | None:
-        is_funding = self._publisher.waiting.get(name) in (FUNDING, SPLICE)
-        return self._publisher.transaction(name) if is_funding else None
+    def _funding(self, txid: bytes) -> bytes | None:
+        is_funding = self._publisher.waiting.get(txid) in (FUNDING, SPLICE)
+        return self._publisher.transaction(txid) if is_funding else None
 
     async def _needs_child(self, funding: bytes) -> bool:
         try:
@@ -104,10 +104,10 @@ class FundingReadmitter:
         outputs = parse(funding).outputs
         for n in sorted(details.our_outputs, key=lambda n: (-outputs[n].sat, n)):
             try:
-                if is_usable(outputs[n].script) and (change := await self.change((txid(funding), n))):
+                if is_usable(outputs[n].script) and (change := await self.change((txid_of(funding), n))):
                     return change
             except OutputInUse as error:
-                log.warning("not_pushed", txid=txid(funding)[::-1].hex(), error=str(error))
+                log.warning("not_pushed", txid=txid_of(funding)[::-1].hex(), error=str(error))
         return None
 
     async def change(self, outpoint: Outpoint) -> EvictedFundingChange | None:

@@ -52,23 +52,23 @@ class MempoolCache:
         self._silence: ChainUnavailable | None = None  # one timeout is enough
         self.is_wallet_silent = False
 
-    async def _ask(self, name: bytes) -> MempoolEntry | Refused | None:
-        if name not in self._entries:
+    async def _ask(self, txid: bytes) -> MempoolEntry | Refused | None:
+        if txid not in self._entries:
             try:
-                self._entries[name] = self._silence or await self._client.mempool_entry(name)
+                self._entries[txid] = self._silence or await self._client.mempool_entry(txid)
             except Refused as error:
-                log.warning("mempool_entry_unknown", txid=name[::-1].hex(), error=str(error))
-                self._entries[name] = error
+                log.warning("mempool_entry_unknown", txid=txid[::-1].hex(), error=str(error))
+                self._entries[txid] = error
                 self._silence = error if isinstance(error, ChainUnavailable) else None
-        return self._entries[name]
+        return self._entries[txid]
 
-    async def entry(self, name: bytes) -> MempoolEntry | None:
+    async def entry(self, txid: bytes) -> MempoolEntry | None:
         """The mempool entry. None also if the lookup fails: bitcoind then judges our replacement."""
-        found = await self._ask(name)
+        found = await self._ask(txid)
         return found if isinstance(found, MempoolEntry) else None
 
-    async def lacks(self, name: bytes) -> bool:
-        return await self._ask(name) is None
+    async def lacks(self, txid: bytes) -> bool:
+        return await self._ask(txid) is None
 
     async def utxo(self, outpoint: Outpoint, output: TxOut, *, is_unconfirmed: bool = False) -> CandidateUtxo:
         """The output as a UTXO. It is confirmed unless the wallet or the mempool says otherwise."""
@@ -98,24 +98,24 @@ class MempoolCache:
             for c in largest
         ]
 
-    def link(self, name: bytes, inputs: Sequence[CandidateUtxo]) -> None:
+    def link(self, txid: bytes, inputs: Sequence[CandidateUtxo]) -> None:
         """Record a transaction's unconfirmed parents. Call it before `coin` for its descendants."""
-        self._parents[name] = {each.outpoint[0] for each in inputs if each.ancestor_weight}
+        self._parents[txid] = {each.outpoint[0] for each in inputs if each.ancestor_weight}
 
     def coin(self, utxo: CandidateUtxo) -> PlannerUtxo:
         if not utxo.ancestor_weight:
             return PlannerUtxo(utxo)
-        names = [utxo.outpoint[0]]
-        for name in names:
-            names += [each for each in self._parents.get(name, ()) if each not in names]
-        entry = self._entries.get(names[0])
-        return PlannerUtxo(utxo, entry.ancestors if isinstance(entry, MempoolEntry) else 1, frozenset(names))
+        txids = [utxo.outpoint[0]]
+        for txid in txids:
+            txids += [each for each in self._parents.get(txid, ()) if each not in txids]
+        entry = self._entries.get(txids[0])
+        return PlannerUtxo(utxo, entry.ancestors if isinstance(entry, MempoolEntry) else 1, frozenset(txids))
 
-    async def pending(self, name: bytes, inputs: Sequence[CandidateUtxo]) -> ReplaceableTx:
+    async def pending(self, txid: bytes, inputs: Sequence[CandidateUtxo]) -> ReplaceableTx:
         found = ReplaceableTx(
-            txid=name, inputs=tuple(map(self.coin, inputs)), is_doubted=not self._client.is_trusted
+            txid=txid, inputs=tuple(map(self.coin, inputs)), is_doubted=not self._client.is_trusted
         )
-        if (entry := await self.entry(name)) is None:
+        if (entry := await self.entry(txid)) is None:
             return found
         return replace(
             found,
@@ -202,12 +202,12 @@ class FeeUtxoSource:
         unknown = [each for each in outpoints if each not in self._outputs]
         for wallet in self._signers if unknown and not mempool.is_wallet_silent else ():
             try:
-                raws = await wallet.raw_wallet_transactions({name for name, _ in unknown})
+                raws = await wallet.raw_wallet_transactions({txid for txid, _ in unknown})
             except Refused as error:
                 mempool.is_wallet_silent = isinstance(error, ChainUnavailable)
             else:
                 self._outputs |= {
-                    (name, n): parse(raws[name]).outputs[n] for name, n in unknown if name in raws
+                    (txid, n): parse(raws[txid]).outputs[n] for txid, n in unknown if txid in raws
                 }
         known = [(each, self._outputs[each]) for each in outpoints if each in self._outputs]
         return [
@@ -256,7 +256,7 @@ class FeeUtxoSource:
         return found | ({EVICTED: list(evicted.values())} if evicted else {})
 
     async def obsolete_children(
-        self, names: Collection[bytes], mempool: MempoolCache
+        self, txids: Collection[bytes], mempool: MempoolCache
     ) -> dict[bytes, list[CandidateUtxo]]:
         """Of these txids, the version 3 CPFP children that their commitment confirmed without, and their UTXOs.
 
@@ -264,7 +264,7 @@ class FeeUtxoSource:
         """
         found = {}
         for wallet in self._answering:
-            for tx in map(parse_transaction, (await wallet.raw_wallet_transactions(sorted(names))).values()):
+            for tx in map(parse_transaction, (await wallet.raw_wallet_transactions(sorted(txids))).values()):
                 ours = [each.outpoint for each in tx.inputs if each.sequence != fee_inputs.RELEASE_SEQUENCE]
                 if (
                     tx.version != TRUC_VERSION
@@ -339,28 +339,28 @@ class FeeUtxoSource:
         if (wallet := self._wallets.bitcoind) not in self._wallets.all:
             return
         try:
-            names = await wallet.unconfirmed_txids()
-            self._others &= set(names)
-            for name in names:
-                if name not in self._others and not is_wanted(name):
-                    await self._abandon_if_dead(wallet, name)
+            txids = await wallet.unconfirmed_txids()
+            self._others &= set(txids)
+            for txid in txids:
+                if txid not in self._others and not is_wanted(txid):
+                    await self._abandon_if_dead(wallet, txid)
         except Refused as error:
             log.warning("not_abandoned", error=str(error))
 
-    async def _abandon_if_dead(self, wallet: OnChainWallet, name: bytes) -> None:
-        if await self._client.mempool_entry(name) is not None:
+    async def _abandon_if_dead(self, wallet: OnChainWallet, txid: bytes) -> None:
+        if await self._client.mempool_entry(txid) is not None:
             return
-        if not is_fee_bump(await wallet.wallet_transaction(name)):
-            self._others.add(name)
+        if not is_fee_bump(await wallet.wallet_transaction(txid)):
+            self._others.add(txid)
             return
         try:
-            await wallet.abandon(name)
+            await wallet.abandon(txid)
         except (
             BitcoindRpcError
         ) as error:  # it has just confirmed, or the wallet does not yet know of its eviction
-            log.debug("not_abandoned", txid=name[::-1].hex(), error=str(error))
+            log.debug("not_abandoned", txid=txid[::-1].hex(), error=str(error))
         else:
-            log.info("fee_bump_abandoned", txid=name[::-1].hex())
+            log.info("fee_bump_abandoned", txid=txid[::-1].hex())
 
 
 def is_fee_bump(tx: bytes) -> bool:

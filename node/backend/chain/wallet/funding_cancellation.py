@@ -39,21 +39,21 @@ class FundingCanceller:
         except Refused as error:
             log.warning("funding_not_cancelled", channel=record.channel.channel_id.hex(), error=str(error))
 
-    async def _cancel(self, name: bytes, feerate_per_kw: int) -> None:
-        if self._publisher.waiting.get(name) != FUNDING:
+    async def _cancel(self, txid: bytes, feerate_per_kw: int) -> None:
+        if self._publisher.waiting.get(txid) != FUNDING:
             return
-        raw, wallet = self._publisher.transaction(name), self._wallets.current
+        raw, wallet = self._publisher.transaction(txid), self._wallets.current
         inputs = [each.outpoint for each in parse(raw).inputs]
         (details,) = await wallet.wallet_details([raw], self._wallets.network)
         if len(details.our_inputs) < len(inputs) or any(await self._client.mempool_spenders(inputs)):
             return
         for index in sorted(details.our_outputs):
-            await self._evicted.check_only_bumps_follow((name, index))
+            await self._evicted.check_only_bumps_follow((txid, index))
         utxos = [await confirmed_utxo(self._client, wallet, each) for each in inputs]
         # One input is enough, and costs less than the close that it saves.
         largest = max((u for u in utxos if u and is_usable(u.script)), key=lambda u: u.sat, default=None)
         if largest is not None and (sent := await spend_back(wallet, [largest], feerate_per_kw)):
-            log.warning("funding_cancelled", txid=name[::-1].hex(), fee_sat=sent[1])
+            log.warning("funding_cancelled", txid=txid[::-1].hex(), fee_sat=sent[1])
 
 
 def _is_unused(ch: Channel) -> bool:

@@ -71,7 +71,7 @@ class FundingConflictDetector:
     @property
     def heights(self) -> dict[bytes, int]:
         """By txid of each conflicted funding: the block of its first conflict."""
-        return {name: min(each.values()) for name, each in self._conflicts.items()}
+        return {txid: min(each.values()) for txid, each in self._conflicts.items()}
 
     def is_conflicted(self, record: ChannelRecord | None) -> bool:
         funding = None if record is None else record.channel.funding
@@ -107,8 +107,8 @@ class FundingConflictDetector:
                         await self._follow(parse_transaction(raw))
                     except (Refused, MalformedMessage) as error:  # again with the next block
                         log.debug("not_seen", error=str(error))
-                for name in list(self._conflicts):
-                    await self._resolve(name)
+                for txid in list(self._conflicts):
+                    await self._resolve(txid)
         finally:
             self._is_running = False
 
@@ -143,13 +143,13 @@ class FundingConflictDetector:
         if not found.keys() <= before.keys():
             self._save()
 
-    async def _transaction(self, name: bytes) -> ChainTransaction | None:
-        raw = await self._client.raw_transaction(name)
-        raw = raw or (await self._wallets.current.raw_wallet_transactions([name])).get(name)
+    async def _transaction(self, txid: bytes) -> ChainTransaction | None:
+        raw = await self._client.raw_transaction(txid)
+        raw = raw or (await self._wallets.current.raw_wallet_transactions([txid])).get(txid)
         return None if raw is None else parse_transaction(raw)
 
     def _save(self) -> None:
-        stored = {name: spends for name, spends in self._ancestors.items() if spends}
+        stored = {txid: spends for txid, spends in self._ancestors.items() if spends}
         self._journal.write(META.put, KEY, msgpack.encode(stored))
 
     def _records(self, funding: ChainTransaction) -> list[ChannelRecord]:
@@ -166,54 +166,54 @@ class FundingConflictDetector:
                 watched[key] = spender
                 self._watcher.watch_spent(key, *outpoint, since_height=since_height, mempool=False)
 
-    def input_spent(self, key: Key, name: bytes, spender: bytes, height: int) -> None:
-        """Handle a confirmed spend of an input of the funding `name`, or of one of its ancestors."""
-        if self._watched.get(name, {}).get(key, spender) == spender or not self._publisher.is_funding(name):
+    def input_spent(self, key: Key, txid: bytes, spender: bytes, height: int) -> None:
+        """Handle a confirmed spend of an input of the funding `txid`, or of one of its ancestors."""
+        if self._watched.get(txid, {}).get(key, spender) == spender or not self._publisher.is_funding(txid):
             return
-        if self._channels.funded_by(spender) == self._channels.funded_by(name) != []:
+        if self._channels.funded_by(spender) == self._channels.funded_by(txid) != []:
             return  # another RBF attempt of the same open
-        if name not in self._conflicts:
-            log.error("funding_double_spent", txid=name[::-1].hex(), conflict=spender[::-1].hex())
-            self._publisher.set_conflicted(name, is_conflicted=True)
-            self._fundings.conflicted(self._publisher.transaction(name))
-        self._conflicts.setdefault(name, {})[key] = height
+        if txid not in self._conflicts:
+            log.error("funding_double_spent", txid=txid[::-1].hex(), conflict=spender[::-1].hex())
+            self._publisher.set_conflicted(txid, is_conflicted=True)
+            self._fundings.conflicted(self._publisher.transaction(txid))
+        self._conflicts.setdefault(txid, {})[key] = height
         self.look()
 
-    def input_unspent(self, key: Key, name: bytes) -> None:
+    def input_unspent(self, key: Key, txid: bytes) -> None:
         """Undo a conflict after a reorg."""
-        conflicts = self._conflicts.get(name, {})
+        conflicts = self._conflicts.get(txid, {})
         if conflicts.pop(key, None) is not None and not conflicts:
-            del self._conflicts[name]
-            if self._publisher.is_funding(name):
-                self._fundings.awaits_mempool(self._publisher.transaction(name))
-                self._publisher.set_conflicted(name, is_conflicted=False)
+            del self._conflicts[txid]
+            if self._publisher.is_funding(txid):
+                self._fundings.awaits_mempool(self._publisher.transaction(txid))
+                self._publisher.set_conflicted(txid, is_conflicted=False)
 
-    async def _resolve(self, name: bytes) -> None:
-        if name in self._conflicts:
+    async def _resolve(self, txid: bytes) -> None:
+        if txid in self._conflicts:
             # with its descendants; a wallet that knows of the conflict refuses, and has freed the inputs itself
             with suppress(Refused):
-                await self._wallets.current.abandon(name)
-        height = self.heights.get(name)
+                await self._wallets.current.abandon(txid)
+        height = self.heights.get(txid)
         is_irrevocable = height is not None and self._watcher.tip.height - height + 1 >= IRREVOCABLE_BLOCKS
-        if is_irrevocable and self._publisher.is_funding(name):
-            funding = parse_transaction(self._publisher.transaction(name))
+        if is_irrevocable and self._publisher.is_funding(txid):
+            funding = parse_transaction(self._publisher.transaction(txid))
             self._channels.apply_all(self._records(funding), ev.FundingDoubleSpent())
             self._prune()
 
     def _prune(self) -> None:
         unpublished = {parse_transaction(each).txid for each in self._fundings.unpublished}
-        for name in [each for each in self._ancestors if each not in unpublished and self._is_over(each)]:
-            self._conflicts.pop(name, None)
-            for key in self._watched.pop(name, ()):
+        for txid in [each for each in self._ancestors if each not in unpublished and self._is_over(each)]:
+            self._conflicts.pop(txid, None)
+            for key in self._watched.pop(txid, ()):
                 self._watcher.forget(key)
-            if self._ancestors.pop(name):
+            if self._ancestors.pop(txid):
                 self._save()
 
-    def _is_over(self, name: bytes) -> bool:
-        if not self._publisher.is_funding(name):
+    def _is_over(self, txid: bytes) -> bool:
+        if not self._publisher.is_funding(txid):
             return True
-        is_conflicted = name in self._conflicts
-        return is_conflicted and not self._channels.funded_by(name)
+        is_conflicted = txid in self._conflicts
+        return is_conflicted and not self._channels.funded_by(txid)
 
 
 def _spends(tx: ChainTransaction) -> Spends:

@@ -69,21 +69,21 @@ class FundingCpfp:
     def obstacles(self) -> dict[bytes, str]:
         """By txid: why an urgent funding pays too little. May run before its channel sees the block."""
         waiting = self._publisher.waiting if self._obstacles else {}
-        return {name: why for name, why in self._obstacles.items() if name in waiting}
+        return {txid: why for txid, why in self._obstacles.items() if txid in waiting}
 
     async def bump(self, height: int, market_per_kw: int) -> None:
         """Bump the urgent fundings to at least `market_per_kw`. Called at startup and at every block."""
         obstacles = {}
         if self._urgent(height):
             async with self._precedence.own(), self._reserve.spending:
-                for name, (tx, at_stake) in self._urgent(height).items():
+                for txid, (tx, at_stake) in self._urgent(height).items():
                     try:
                         estimate = max(await self._client.fee_estimate(TARGETS[0]) or 0, market_per_kw)
                         async with self._fundings.exclusive():  # a force close may add a child too
                             await self._bump(tx, at_stake, estimate)
                     except Refused as error:
-                        obstacles[name] = str(error)
-                        log.warning("funding_not_bumped", txid=name[::-1].hex(), error=str(error))
+                        obstacles[txid] = str(error)
+                        log.warning("funding_not_bumped", txid=txid[::-1].hex(), error=str(error))
         self._obstacles = obstacles
 
     def _urgent(self, height: int) -> dict[bytes, tuple[bytes, list[UrgentHtlc]]]:
@@ -94,7 +94,7 @@ class FundingCpfp:
                 for stake in stakes(channel, height, partial(self._is_forward, channel)):
                     found.setdefault(channel.funded.funding.txid, []).append(stake)
         waiting = self._publisher.waiting if found else {}
-        return {name: (self._publisher.transaction(name), found[name]) for name in found if name in waiting}
+        return {txid: (self._publisher.transaction(txid), found[txid]) for txid in found if txid in waiting}
 
     def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
         return self._paired_htlc(HtlcKey(channel.channel_id, True, htlc_id)) is not None

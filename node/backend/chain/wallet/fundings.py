@@ -33,7 +33,7 @@ from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, PUBLISHES
-from node.bitcoin.transaction import TxOut, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid_of
 from node.channel import events as ev
 from node.channel.interactive.model import SharedTransaction
 from node.channel.model import OPENING, ChannelLifecycle
@@ -388,7 +388,7 @@ class WalletFunder:
             return frozenset()
         listed = {coin.outpoint: coin for coin in await self._wallet.wallet_coins()}
         unspent = frozenset(listed) | locked
-        self._published = {name: left for name, each in self._published.items() if (left := each & unspent)}
+        self._published = {txid: left for txid, each in self._published.items() if (left := each & unspent)}
         for outpoint in chosen:
             if outpoint in self._reserved | locked:
                 raise Refused(f"coins: {outpoint_text(outpoint)} is needed by another transaction")
@@ -508,7 +508,7 @@ class WalletFunder:
     def release(self, tx: bytes) -> None:
         """Release the UTXOs of a funding that will never be published."""
         self._needed -= _coins(tx)
-        self._published.pop(txid(tx), None)
+        self._published.pop(txid_of(tx), None)
         self._unpublished.pop(tx, None)
         self._runtime.spawn(self._tidy(), "unlock")
 
@@ -520,16 +520,16 @@ class WalletFunder:
             self.awaits_mempool(tx)
             self._write(replace(self._notes, ours=self._notes.ours - coins))
 
-    def forget_published(self, name: bytes) -> None:
+    def forget_published(self, txid: bytes) -> None:
         """Release what a published transaction still reserves, once a conflict is buried."""
-        self._published.pop(name, None)
+        self._published.pop(txid, None)
 
     def awaits_mempool(self, tx: bytes) -> None:
-        self._published[txid(tx)] = _coins(tx)
+        self._published[txid_of(tx)] = _coins(tx)
 
     def conflicted(self, tx: bytes) -> None:
         """A block has double-spent this published funding. If the wallet never saw it, its inputs are still locked."""
-        self._published.pop(txid(tx), None)
+        self._published.pop(txid_of(tx), None)
         self._write(replace(self._notes, ours=self._notes.ours | _coins(tx)))
         self._runtime.spawn(self._tidy(), "unlock")
 

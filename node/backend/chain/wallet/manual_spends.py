@@ -25,7 +25,7 @@ from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
 from node.backend.channels.channels import ChannelRegistry
 from node.bitcoin.block import parse_transaction
-from node.bitcoin.transaction import TxOut, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid_of
 from node.channel.onchain.claim_fees import BARE_WEIGHT, BUDGET_PERCENT, INCREMENT_PER_KW
 from node.channel.onchain.fee_inputs import (
     MIN_SPLIT_SAT,
@@ -62,7 +62,7 @@ class ManualSpends:
         return self._wallets.current
 
     async def rbf(
-        self, name: bytes, feerate_per_kw: int, max_fee_sat: int | None, *, less_fee: bool = False
+        self, txid: bytes, feerate_per_kw: int, max_fee_sat: int | None, *, less_fee: bool = False
     ) -> tuple[bytes, int]:
         """RBF a withdrawal, and return txid and fee. With `less_fee` the payee pays, instead of the change.
 
@@ -74,40 +74,40 @@ class ManualSpends:
                     self._channels, self._client, self._wallets, self._fundings, self._publisher
                 )
                 tx, fee_sat = await replacement.build(
-                    name, feerate_per_kw, self._reserve.wanted_sat(), max_fee_sat, less_fee=less_fee
+                    txid, feerate_per_kw, self._reserve.wanted_sat(), max_fee_sat, less_fee=less_fee
                 )
             return await self._wallet.send(tx), fee_sat
 
-    async def abandon(self, name: bytes) -> None:
+    async def abandon(self, txid: bytes) -> None:
         """Abandon a transaction and its other RBF versions, which would still pay the payee.
 
         Raises Refused.
         """
         async with self._fundings.exclusive():
-            versions = (*await self._other_versions(name), name)
+            versions = (*await self._other_versions(txid), txid)
             await self._check_no_funding_needs(versions)
             for each in versions:
                 await self._wallet.abandon(each)
 
-    async def _check_no_funding_needs(self, names: Collection[bytes]) -> None:
+    async def _check_no_funding_needs(self, txids: Collection[bytes]) -> None:
         """Raise Refused if a funding descends from these: bitcoind would free its inputs too."""
         txs = await unconfirmed(self._wallet)
-        for tx in (each for each in txs if each.txid in names):
+        for tx in (each for each in txs if each.txid in txids):
             outputs = outputs_of([tx, *descendants(txs, outputs_of([tx]))])
             if any(map(self._evicted.is_funding_input, outputs)):
                 raise Refused(f"txid: a channel's funding transaction needs {tx.txid[::-1].hex()}")
 
-    async def _other_versions(self, name: bytes) -> list[bytes]:
-        shown, wanted = name[::-1].hex(), await self._wallet.unconfirmed_txids()
-        if name in self._publisher.waiting:
+    async def _other_versions(self, txid: bytes) -> list[bytes]:
+        shown, wanted = txid[::-1].hex(), await self._wallet.unconfirmed_txids()
+        if txid in self._publisher.waiting:
             raise Refused(f"txid: {shown} funds, closes or sweeps a channel, and cannot be abandoned")
-        if name not in wanted:
+        if txid not in wanted:
             return []
         raws = await self._wallet.raw_wallet_transactions(wanted)
         spends = {other: {each.outpoint for each in parse(raw).inputs} for other, raw in raws.items()}
-        inputs = spends.pop(name, set())
+        inputs = spends.pop(txid, set())
         spenders = await self._client.mempool_spenders(sorted(inputs))
-        if name in spenders:
+        if txid in spenders:
             raise Refused(f"txid: {shown} is in the mempool, and cannot be abandoned")
         for other in filter(None, spenders):
             raise Refused(f"txid: {other[::-1].hex()} has replaced it, and is in the mempool")
@@ -187,19 +187,19 @@ class ManualSpends:
 
         That one may pay somebody, or fund a channel.
         """
-        (name,) = await self._client.mempool_spenders([outpoint])
-        if name is None:
+        (txid,) = await self._client.mempool_spenders([outpoint])
+        if txid is None:
             raise DoesNotExist(
                 f"coin: {outpoint_text(outpoint)} is not a UTXO that the wallet can spend; see `coins`"
             )
-        raw, entry = await self._client.raw_transaction(name), await self._client.mempool_entry(name)
-        coin = listed.get((name, 0))
+        raw, entry = await self._client.raw_transaction(txid), await self._client.mempool_entry(txid)
+        coin = listed.get((txid, 0))
         if raw is not None and entry is not None and coin is not None:
             child = parse(raw)
             if len(child.inputs) == len(child.outputs) == 1 and entry.descendant_fee_sat == entry.fee_sat:
                 return coin, entry
         raise Refused(
-            f"coin: {outpoint_text(outpoint)} is spent by {name[::-1].hex()}; bump an output of that transaction"
+            f"coin: {outpoint_text(outpoint)} is spent by {txid[::-1].hex()}; bump an output of that transaction"
         )
 
     async def broadcast(self, tx: bytes, network: str) -> bytes:
@@ -214,13 +214,13 @@ class ManualSpends:
 
     async def check_spend(self, tx: bytes, network: str) -> None:
         """Raise Refused if it takes what channels need. The caller holds `WalletFunder.exclusive`."""
-        name, parsed = txid(tx), parse(tx)
-        if await self._client.mempool_entry(name) is not None:
+        txid, parsed = txid_of(tx), parse(tx)
+        if await self._client.mempool_entry(txid) is not None:
             return
         outpoints = [each.outpoint for each in parsed.inputs]
         for outpoint in outpoints:
-            self._check_not_close(outpoint, name)
-            if name not in self._publisher.spenders_of(outpoint):
+            self._check_not_close(outpoint, txid)
+            if txid not in self._publisher.spenders_of(outpoint):
                 self._check_free(outpoint)
         (details,) = await self._wallet.wallet_details([tx], network)
         ours = [outpoints[position] for position in details.our_inputs]
@@ -236,13 +236,13 @@ class ManualSpends:
         if spent_sat > back_sat:
             await self._fundings.check_reserve(spent_sat - back_sat, 0, outpoints)
 
-    def _check_not_close(self, outpoint: Outpoint, name: bytes) -> None:
+    def _check_not_close(self, outpoint: Outpoint, txid: bytes) -> None:
         """Refuse an external spend of a channel: it may be a revoked commitment, and lose all the funds."""
         record = self._channels.at(outpoint)
         if record is None:
             return
         spent = record.channel.spent
-        if name not in self._publisher.waiting and not (spent and spent.height and spent.txid == name):
+        if txid not in self._publisher.waiting and not (spent and spent.height and spent.txid == txid):
             raise Refused(f"tx: it spends the channel {outpoint_text(outpoint)}; use `close` or `forceclose`")
 
     def _check_free(self, outpoint: Outpoint) -> None:

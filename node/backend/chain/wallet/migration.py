@@ -26,7 +26,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
 from node.bitcoin.addresses import address_of
-from node.bitcoin.transaction import TxOut, parse, txid
+from node.bitcoin.transaction import TxOut, parse, txid_of
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import AlreadyDone, Refused
 from node.runtime import logs
@@ -214,9 +214,9 @@ class WalletMigrator:
             record.channel.funding for record in self._channels.by_id.values() if record.channel.is_opener
         )
         waiting = {each.txid for each in fundings if each is not None and not each.height}
-        for name in await self._old.unconfirmed_txids() if waiting else ():
-            if name in waiting:  # also while the mempool lacks it: then it needs a bump most
-                raise Refused(f"the funding transaction {name[::-1].hex()} has to confirm first")
+        for txid in await self._old.unconfirmed_txids() if waiting else ():
+            if txid in waiting:  # also while the mempool lacks it: then it needs a bump most
+                raise Refused(f"the funding transaction {txid[::-1].hex()} has to confirm first")
 
     async def _free_coins(self) -> dict[Outpoint, int]:
         """The old wallet's free, confirmed UTXOs. A child would pin a sweep, or be lost with its parent."""
@@ -242,8 +242,10 @@ class WalletMigrator:
         self._check_no_deadline()  # a channel may have closed meanwhile
         new.published(made.tx, is_funding=False)
         await self._old.send(made.tx)
-        self.on_way.append(txid(made.tx))
-        log.info("wallet_migration_sent", txid=txid(made.tx)[::-1].hex(), sat=part.sat, fee_sat=made.fee_sat)
+        self.on_way.append(txid_of(made.tx))
+        log.info(
+            "wallet_migration_sent", txid=txid_of(made.tx)[::-1].hex(), sat=part.sat, fee_sat=made.fee_sat
+        )
 
     def _check_no_deadline(self) -> None:
         if self._chain.sweeper.needs_wallet_soon:
@@ -252,15 +254,15 @@ class WalletMigrator:
     async def _look(self, new: BuiltinWallet) -> None:
         """Update `on_way`, `left_sat` and `needed_by`."""
         on_way, others = [], []
-        for name in await self._old.unconfirmed_txids():
-            raw = await self._old.wallet_transaction(name)
+        for txid in await self._old.unconfirmed_txids():
+            raw = await self._old.wallet_transaction(txid)
             if await self._is_transfer(new, raw):
-                on_way += [name] if await self._keep_alive(raw) else []
-            elif await self._client.mempool_entry(name) is not None:
-                others.append(f"its transaction {name[::-1].hex()} is unconfirmed")
-            elif name not in self._chain.publisher.waiting and await self._spends_old(raw):
+                on_way += [txid] if await self._keep_alive(raw) else []
+            elif await self._client.mempool_entry(txid) is not None:
+                others.append(f"its transaction {txid[::-1].hex()} is unconfirmed")
+            elif txid not in self._chain.publisher.waiting and await self._spends_old(raw):
                 others.append(
-                    f"its transaction {name[::-1].hex()} is not in the mempool, and holds UTXOs until it confirms "
+                    f"its transaction {txid[::-1].hex()} is not in the mempool, and holds UTXOs until it confirms "
                     "or you run `bitcoin-cli abandontransaction`"
                 )
         left_sat = sum(coin.output.sat for coin in await self._old.wallet_coins())
@@ -289,12 +291,12 @@ class WalletMigrator:
 
         A rejected one is abandoned, which frees its UTXOs for a transfer at the current feerate.
         """
-        if await self._client.mempool_entry(txid(raw)) is not None:
+        if await self._client.mempool_entry(txid_of(raw)) is not None:
             return True
         try:
             await self._old.send(raw)
         except BitcoindRpcError:
-            await self._old.abandon(txid(raw))
+            await self._old.abandon(txid_of(raw))
             return False
         return True
 

@@ -100,7 +100,7 @@ class WalletPsbts:
             {spend.txid: None for spend in tx.inputs}
         )
         return {
-            (name, index): output
-            for name, raw in parents.items()
+            (txid, index): output
+            for txid, raw in parents.items()
             for index, output in enumerate(parse(raw).outputs)
         }

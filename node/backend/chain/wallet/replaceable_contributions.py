@@ -40,16 +40,16 @@ def replaceable(txs: Sequence[SharedTransaction], channels: ChannelRegistry) -> 
     kept = {each.outpoint for tx in txs if is_relied_on(tx, channels) for each in tx.local_inputs}
     found = []
     for tx in txs:
-        name, record = tx.txid, channels.by_id.get(tx.parameters.channel_id)
+        txid, record = tx.txid, channels.by_id.get(tx.parameters.channel_id)
         inputs = tuple(
             CandidateUtxo(each.outpoint, each.spent.sat, each.spent.script)
             for each in tx.local_inputs
             if each.outpoint not in kept
         )
-        change = tuple((name, n) for n in range(len(tx.outputs)) if n != tx.funding_index)
+        change = tuple((txid, n) for n in range(len(tx.outputs)) if n != tx.funding_index)
         is_closing = record is None or record.channel.phase in ENDED
         if inputs:
             found.append(
-                ReplaceableContribution(name, inputs, change, is_closing and tx.shared_index is not None)
+                ReplaceableContribution(txid, inputs, change, is_closing and tx.shared_index is not None)
             )
     return found

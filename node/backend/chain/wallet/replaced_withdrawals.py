@@ -23,14 +23,14 @@ async def give_up_replaced(wallet: OnChainWallet, bump: ChainTransaction) -> Non
     lost = descendants(txs, [each.outpoint for each in bump.inputs])
     kept = [each for each in txs if each not in lost]
     for tx in lost:
-        name, inputs = tx.txid[::-1].hex(), {each.outpoint for each in tx.inputs}
+        txid_hex, inputs = tx.txid[::-1].hex(), {each.outpoint for each in tx.inputs}
         try:
             await wallet.abandon(tx.txid)
         except Refused as error:  # it may have been mined instead
-            log.warning("not_abandoned", txid=name, error=str(error))
+            log.warning("not_abandoned", txid=txid_hex, error=str(error))
             continue
         version = next((v for v in kept if not inputs.isdisjoint(each.outpoint for each in v.inputs)), None)
         if version is None:
-            log.warning("withdrawal_replaced", txid=name, fee_bump=bump.txid[::-1].hex())
+            log.warning("withdrawal_replaced", txid=txid_hex, fee_bump=bump.txid[::-1].hex())
         else:
-            log.warning("withdrawal_reverted", txid=name, version=version.txid[::-1].hex())
+            log.warning("withdrawal_reverted", txid=txid_hex, version=version.txid[::-1].hex())

@@ -47,10 +47,10 @@ class WithdrawalRbf:
         self._publisher = publisher
 
     async def build(
-        self, name: bytes, feerate_per_kw: int, reserve_sat: int, max_fee_sat: int | None, *, less_fee: bool
+        self, txid: bytes, feerate_per_kw: int, reserve_sat: int, max_fee_sat: int | None, *, less_fee: bool
     ) -> tuple[bytes, int]:
         """The signed replacement and its fee. Raises Refused."""
-        details = await self._withdrawal(name)
+        details = await self._withdrawal(txid)
         old = parse_transaction(details.tx)
         old_fee_sat = sum(details.our_inputs.values()) - sum(each.sat for each in old.outputs)
         if feerate_per_kw < (least := old_fee_sat * 1_000 // old.weight + INCREMENT_PER_KW):
@@ -87,12 +87,12 @@ class WithdrawalRbf:
             await self._fundings.check_reserve(0, plan.fee_sat - old_fee_sat - pending_sat)
         return await self._signed(plan, [each.script for each in change], old.locktime), plan.fee_sat
 
-    async def _withdrawal(self, name: bytes) -> TxOwnership:
-        shown = name[::-1].hex()
-        if (raw := (await self._wallet.raw_wallet_transactions([name])).get(name)) is None:
+    async def _withdrawal(self, txid: bytes) -> TxOwnership:
+        shown = txid[::-1].hex()
+        if (raw := (await self._wallet.raw_wallet_transactions([txid])).get(txid)) is None:
             raise DoesNotExist(f"txid: the wallet has no such transaction: {shown}; see `transactions`")
         tx = parse(raw)
-        if self._channels.funded_by(name):
+        if self._channels.funded_by(txid):
             raise Refused(
                 f"txid: {shown} funds a channel, whose peer has signed for this txid; use `cpfp` on its change"
             )
@@ -143,9 +143,9 @@ class WithdrawalRbf:
             await self._check_no_payment_follows(old.txid)
         return is_in_mempool
 
-    async def _check_no_payment_follows(self, name: bytes) -> None:
+    async def _check_no_payment_follows(self, txid: bytes) -> None:
         """Raise Refused if an evicted payment descends from it. A CPFP child pays nobody, and may be lost."""
-        family = {name}
+        family = {txid}
         waiting = await self._wallet.raw_wallet_transactions(await self._wallet.unconfirmed_txids())
         txs = [parse_transaction(raw) for raw in waiting.values()]
         while children := [

@@ -65,9 +65,9 @@ def encode_signed(signed: dict[bytes, SignedSharedTx]) -> bytes:
 
 def wallet_shares(txids: Iterable[bytes], store: RowReader) -> dict[bytes, WalletShare]:
     return {
-        name: msgpack.decode(value, type=WalletShare)
-        for name in txids
-        for _, value in META_OF_KEY.read(store, SHARE_PREFIX + name.hex())
+        txid: msgpack.decode(value, type=WalletShare)
+        for txid in txids
+        for _, value in META_OF_KEY.read(store, SHARE_PREFIX + txid.hex())
     }
 
 
@@ -107,11 +107,11 @@ class SharedTxTracker:
     @property
     def contested(self) -> frozenset[Outpoint]:
         """Our outputs of transactions that a signed replacement may yet void."""
-        open_rows = [(name, row) for name, row in self.signed.items() if not row.decided_height]
+        open_rows = [(txid, row) for txid, row in self.signed.items() if not row.decided_height]
         channel_ids = [row.channel_id for _, row in open_rows]
         return frozenset(
-            (name, index)
-            for name, row in open_rows
+            (txid, index)
+            for txid, row in open_rows
             if channel_ids.count(row.channel_id) > 1
             for index, each in enumerate(row.tx.outputs)
             if each.is_local
@@ -125,25 +125,25 @@ class SharedTxTracker:
             self._journal.write(META.put, SHARE_PREFIX + tx.txid.hex(), msgpack.encode(share))
         return self.signed[tx.txid].channel_id == tx.parameters.channel_id
 
-    def discard(self, name: bytes, channel_id: ChannelId) -> None:
+    def discard(self, txid: bytes, channel_id: ChannelId) -> None:
         """Forget a transaction whose signatures never left."""
-        if name in self.signed and self.signed[name].channel_id == channel_id:
-            self._put(name, None)
-            self._journal.write(META.delete, SHARE_PREFIX + name.hex())
+        if txid in self.signed and self.signed[txid].channel_id == channel_id:
+            self._put(txid, None)
+            self._journal.write(META.delete, SHARE_PREFIX + txid.hex())
 
-    def _put(self, name: bytes, row: SignedSharedTx | None) -> None:
+    def _put(self, txid: bytes, row: SignedSharedTx | None) -> None:
         if row is None:
-            del self.signed[name]
+            del self.signed[txid]
         else:
-            self.signed[name] = row
+            self.signed[txid] = row
         self._journal.write(META.put, KEY, encode_signed(self.signed))
 
-    async def follow(self, name: bytes, height: int) -> None:
+    async def follow(self, txid: bytes, height: int) -> None:
         """Compare a transaction with the UTXO set. Raises Refused."""
-        if (row := self.signed.get(name)) is None or not self._client.is_trusted:
+        if (row := self.signed.get(txid)) is None or not self._client.is_trusted:
             return
         inputs = [each.outpoint for each in row.tx.inputs]
-        funding = name, row.tx.funding_index
+        funding = txid, row.tx.funding_index
         *unspent, is_mined = await self._client.unspent([*inputs, funding])
         present = frozenset(each for each, is_there in zip(inputs, unspent, strict=True) if is_there)
         known = frozenset(
@@ -153,29 +153,29 @@ class SharedTxTracker:
         decided_height = (
             (row.decided_height or await self._winners_height(inputs, height)) if is_decided else 0
         )
-        if self.signed.get(name) is not row:
+        if self.signed.get(txid) is not row:
             return
         after = replace(row, confirmed=known | present, decided_height=decided_height)
         if is_decided and height - after.decided_height + 1 >= BURIED_BLOCKS:
-            self._fundings.forget_published(name)
+            self._fundings.forget_published(txid)
             owner = self._channels.by_id.get(row.channel_id)
             if not is_mined and owner is not None and owner.channel.splicing.attempt is not None:
-                self._channels.apply_all([owner], ev.SpliceAttemptDoubleSpent(name))
-                if name not in self.signed:  # the channel has dropped the attempt
+                self._channels.apply_all([owner], ev.SpliceAttemptDoubleSpent(txid))
+                if txid not in self.signed:  # the channel has dropped the attempt
                     return
         if is_decided and height - after.decided_height + 1 >= IRREVOCABLE_BLOCKS:
-            self._put(name, None)
+            self._put(txid, None)
             if not is_mined and (record := self._channels.at(funding)) is not None:
-                self._channels.apply(record, ev.SharedTxDoubleSpent(name))
+                self._channels.apply(record, ev.SharedTxDoubleSpent(txid))
         elif after != row:
-            self._put(name, after)
+            self._put(txid, after)
 
     async def _winners_height(self, inputs: Collection[Outpoint], height: int) -> int:
         """The block of the attempt that has spent these inputs. For a foreign spend, the tip is a safe guess."""
-        for name, row in list(self.signed.items()):
+        for txid, row in list(self.signed.items()):
             is_rival = any(each.outpoint in inputs for each in row.tx.inputs)
             if is_rival and (
-                found := await self._client.txout(name, row.tx.funding_index, with_mempool=False)
+                found := await self._client.txout(txid, row.tx.funding_index, with_mempool=False)
             ):
                 return min(height, (await self._client.best_block()).height - found.confirmations + 1)
         return height
@@ -225,10 +225,10 @@ class SharedTxTracker:
             ):
                 return
             if sent := await spend_back(self._wallets.current, list(ours.values()), feerate_per_kw):
-                name, fee_sat = sent
+                txid, fee_sat = sent
                 log.warning(
                     "contribution_reclaimed",
                     channel=channel_id.hex(),
-                    txid=name[::-1].hex(),
+                    txid=txid[::-1].hex(),
                     fee_sat=fee_sat,
                 )

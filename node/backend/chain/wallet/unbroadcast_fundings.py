@@ -15,7 +15,7 @@ from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.channels.external_funding import PsbtFundingFlows
 from node.backend.store.journal import Journal
 from node.backend.store.tables import PUBLISHES, BroadcastRow
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import parse, txid_of
 from node.channel import events as ev
 from node.channel.model import OPENING, SAT, Channel
 from node.errors import Refused
@@ -61,18 +61,18 @@ class UnbroadcastFundings:
 
     def _signed(self) -> dict[bytes, bytes]:
         return {
-            name: tx for name, tx in self._fundings.withheld.items() if tx not in self._fundings.unpublished
+            txid: tx for txid, tx in self._fundings.withheld.items() if tx not in self._fundings.unpublished
         }
 
     async def _adopt(self, opens: PsbtFundingFlows) -> None:
         try:
-            for name, tx in self._signed().items():
+            for txid, tx in self._signed().items():
                 with suppress(Refused):  # tried again at the next sweep
-                    if await self._client.mempool_entry(name) is None:
+                    if await self._client.mempool_entry(txid) is None:
                         continue
                     async with self._fundings.exclusive():
-                        if name in self._signed():
-                            opens.check_not_paid(parse(tx).outputs, name)
+                        if txid in self._signed():
+                            opens.check_not_paid(parse(tx).outputs, txid)
                             await self._hand_over(tx)
         finally:
             self._is_adopting = False
@@ -82,18 +82,18 @@ class UnbroadcastFundings:
 
         The caller also holds `WalletFunder.exclusive`, and has checked what it spends.
         """
-        name = txid(tx)
-        self._check_all_signed(name)
-        is_known = await self._client.mempool_entry(name) is not None
+        txid = txid_of(tx)
+        self._check_all_signed(txid)
+        is_known = await self._client.mempool_entry(txid) is not None
         if not is_known and (why := await self._client.rejection(tx)):
             raise Refused(f"tx: bitcoind rejects it: {why}; `abandonchannel` gives its channels up")
         await self._hand_over(tx)
-        await self._publisher.tried(name)
-        return name
+        await self._publisher.tried(txid)
+        return txid
 
     async def _hand_over(self, tx: bytes) -> None:
         self._fundings.funded_externally(tx)
-        self._journal.write(PUBLISHES.add, *BroadcastRow(txid(tx), tx, FUNDING))
+        self._journal.write(PUBLISHES.add, *BroadcastRow(txid_of(tx), tx, FUNDING))
         self._journal.publish(partial(self._publish, tx, FUNDING))
         await self._journal.stored()
 
@@ -130,11 +130,11 @@ class UnbroadcastFundings:
                 "the node has not read all blocks, and one may have the funding; try again once it has"
             )
 
-    def _check_all_signed(self, name: bytes) -> None:
-        for record in self._channels.funded_by(name):
+    def _check_all_signed(self, txid: bytes) -> None:
+        for record in self._channels.funded_by(txid):
             if record.channel.phase in OPENING:
                 raise Refused(
-                    f"{record.node_id.hex()} has yet to sign for {name[::-1].hex()}; try again once it has"
+                    f"{record.node_id.hex()} has yet to sign for {txid[::-1].hex()}; try again once it has"
                 )
 
     def _check_unbroadcast(self, ch: Channel) -> None:
@@ -144,12 +144,12 @@ class UnbroadcastFundings:
             )
         if ch.is_pending_inbound:
             return
-        name = ch.funded.funding.txid
+        txid = ch.funded.funding.txid
         if ch.depth or ch.spent is not None or not ch.is_opener:
             raise Refused(
                 f"channel_id: the channel is funded, and abandoning it could lose funds; {USE_CLOSE}"
             )
-        if name not in self._fundings.withheld:
+        if txid not in self._fundings.withheld:
             raise Refused(
                 f"channel_id: its funding transaction was broadcast, and may still confirm; {USE_CLOSE}. "
                 "If it was double-spent, the channel ends by itself"

@@ -27,14 +27,14 @@ def ancestors(txs: Sequence[ChainTransaction], outpoints: Iterable[Outpoint]) ->
     """Those of `txs` that these outputs depend on, parents first."""
     unseen, found = {tx.txid: tx for tx in txs}, []
 
-    def visit(name: bytes) -> None:
-        if (tx := unseen.pop(name, None)) is not None:
+    def visit(txid: bytes) -> None:
+        if (tx := unseen.pop(txid, None)) is not None:
             for each in tx.inputs:
                 visit(each.txid)
             found.append(tx)
 
-    for name, _ in sorted(outpoints):
-        visit(name)
+    for txid, _ in sorted(outpoints):
+        visit(txid)
     return found
 
 

@@ -11,7 +11,7 @@ from node.backend.chain.watch.watches import OutpointSpent, OutpointUnspent, TxC
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.tables import META
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import parse, txid_of
 from node.channel import events as ev
 from node.channel.chain import is_signed_by_us
 from node.channel.fundings import at, fundings, spend_of
@@ -133,11 +133,11 @@ class ChannelWatches:
         channel = record.channel
         if channel.spent is None:
             return
-        name = txid(channel.spent.tx)
+        txid = txid_of(channel.spent.tx)
         for index, since in watched_outputs(channel).items():
             self._watcher.watch_spent(
                 (OUTPUT, channel.channel_id, index),
-                name,
+                txid,
                 index,
                 since_height=max(since, since_height),
                 told_height=channel.spent.outputs.get(index),
@@ -167,18 +167,18 @@ class ChannelWatches:
 
     def tell(self, news: TxConfirmed | TxReorged | OutpointSpent | OutpointUnspent) -> None:
         match news:
-            case TxConfirmed((kind, channel_id, (bytes(name), int(index))), height, tx_index, tx) if (
+            case TxConfirmed((kind, channel_id, (bytes(txid), int(index))), height, tx_index, tx) if (
                 kind == FUNDING
             ):
-                self._funding_confirmed(channel_id, (name, index), height, tx_index, tx)
-            case TxReorged((kind, channel_id, (bytes(name), int(index)))) if kind == FUNDING:
-                self._apply(channel_id, ev.FundingUnconfirmed((name, index)))
+                self._funding_confirmed(channel_id, (txid, index), height, tx_index, tx)
+            case TxReorged((kind, channel_id, (bytes(txid), int(index)))) if kind == FUNDING:
+                self._apply(channel_id, ev.FundingUnconfirmed((txid, index)))
                 if (record := self._record(channel_id)) is not None:
                     self._splice_inputs.sync(record)
-            case OutpointSpent((kind, channel_id, (bytes(name), int(index))), tx, _, height) if (
+            case OutpointSpent((kind, channel_id, (bytes(txid), int(index))), tx, _, height) if (
                 kind == SPENDING
             ):
-                self._funding_spent(channel_id, ev.FundingSpent(tx, height or 0, (name, index)))
+                self._funding_spent(channel_id, ev.FundingSpent(tx, height or 0, (txid, index)))
             case OutpointSpent((kind, channel_id, int(index)), tx, _, height) if kind == OUTPUT:
                 self._output_spent(channel_id, ev.OutputSpent(index, tx, height or 0))
             case OutpointSpent((kind, channel_id, int(index), _), tx, _, height) if kind == OUTPUT:
@@ -189,8 +189,8 @@ class ChannelWatches:
             case OutpointUnspent((kind, channel_id, int(index))) if kind == OUTPUT:
                 self._apply(channel_id, ev.OutputUnspent(index))
                 self._sweep()  # replacement cycling: the peer evicts our sweep and then its own spend
-            case OutpointUnspent((kind, channel_id, (bytes(name), int(index)))) if kind == SPENDING:
-                self._apply(channel_id, ev.FundingUnspent((name, index)))
+            case OutpointUnspent((kind, channel_id, (bytes(txid), int(index)))) if kind == SPENDING:
+                self._apply(channel_id, ev.FundingUnspent((txid, index)))
             case OutpointSpent((kind, *_)) | OutpointUnspent((kind, *_)) if kind == SPLICE_INPUT:
                 self._splice_inputs.tell(news)
             case TxConfirmed() | TxReorged() | OutpointSpent() | OutpointUnspent():
@@ -222,7 +222,7 @@ class ChannelWatches:
         if not event.height and not is_signed_by_us(
             record.channel, tx
         ):  # it could pass for proof of data loss
-            log.error("forged_spend", channel=record.channel.channel_id.hex(), txid=txid(tx)[::-1].hex())
+            log.error("forged_spend", channel=record.channel.channel_id.hex(), txid=txid_of(tx)[::-1].hex())
             return
         known = record.channel.spent
         self._channels.apply(record, event)

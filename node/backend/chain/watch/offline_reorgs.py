@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Iterable
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient
 from node.backend.chain.watch.trail import MAX_TRAIL, ProcessedBlocks
 from node.backend.channels.channels import ChannelRecord
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel import events as ev
 from node.channel.fundings import fundings
 from node.runtime import logs
@@ -29,7 +29,7 @@ async def reorg_events(
                 yield record, ev.FundingUnconfirmed(funding.outpoint)
         if spent is None:
             continue
-        if spent.height > seen and not await blocks.hold(spent.height, txid(spent.tx)):
+        if spent.height > seen and not await blocks.hold(spent.height, txid_of(spent.tx)):
             yield record, ev.FundingSpent(spent.tx)
         for index, height in spent.outputs.items():
             if height > seen:
@@ -50,7 +50,7 @@ class _BlockTxidCache:
         self._client = client
         self._seen: dict[int, tuple[bytes, ...] | None] = {}  # the last that were asked for
 
-    async def hold(self, height: int, name: bytes, tx_index: int | None = None) -> bool:
+    async def hold(self, height: int, txid: bytes, tx_index: int | None = None) -> bool:
         """Whether the block at this height has the transaction."""
         if height not in self._seen:
             if len(self._seen) == MAX_KEPT:
@@ -59,7 +59,7 @@ class _BlockTxidCache:
         txids = self._seen[height]
         if txids is None:
             return True
-        return name in txids if tx_index is None else txids[tx_index : tx_index + 1] == (name,)
+        return txid in txids if tx_index is None else txids[tx_index : tx_index + 1] == (txid,)
 
     async def _txids(self, height: int) -> tuple[bytes, ...] | None:
         """The block's txids; None if it cannot be read, but is too deep for a reorg."""

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from node.backend.chain.watch.offline_reorgs import reorg_events
 from node.backend.chain.watch.trail import NOWHERE, ProcessedBlocks
-from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid_of
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.channel.model import ChannelLifecycle, FundingSpend, SecondStageOutput
@@ -52,7 +52,7 @@ async def take_back_funding(chain, alice) -> None:
     """A reorganisation, after which Alice's coins are somewhere else."""
     client = chain.client("")
     chain.chain.invalidate(chain.chain.tip.hash)
-    chain.chain.mempool.remove(txid(alice.funding_tx))
+    chain.chain.mempool.remove(txid_of(alice.funding_tx))
     await client.unlock(alice.funding_tx)
     coin = parse(alice.funding_tx).inputs[0]
     sat = (await client.txout(*coin.outpoint)).sat - 10_000
@@ -110,7 +110,7 @@ async def test_a_mutual_close_that_was_reorganised_away_while_we_were_down_is_no
     await bench.drop()
 
     chain.chain.invalidate(block)
-    close = txid(record.channel.spent.tx)
+    close = txid_of(record.channel.spent.tx)
     chain.chain.mempool.remove(close)
     await bench.start()
     await mine_empty(bench, 8)

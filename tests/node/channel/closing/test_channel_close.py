@@ -482,7 +482,7 @@ def test_a_close_that_no_block_takes_ends_on_our_commitment(features):
     assert alice.channel.phase is ChannelLifecycle.CLOSING
     alice.do(NewBlock(HEIGHT + 6 + patience))
     assert alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
-    assert transaction.txid(alice.told(fx.PublishTx)[-1].tx) == alice.channel.local_commit.txid
+    assert transaction.txid_of(alice.told(fx.PublishTx)[-1].tx) == alice.channel.local_commit.txid
     alice.do(FundingSpent(closes(alice)[0], HEIGHT + 2_000))  # it comes all the same
     alice.do(NewBlock(HEIGHT + 2_005))
     assert alice.channel.phase is ChannelLifecycle.CLOSED
@@ -612,7 +612,9 @@ def test_a_forced_close_stores_then_tells_then_publishes():  # bolt5.failing.pub
     kinds = [type(effect) for effect in effects]
     assert kinds == [fx.StoreChannel, fx.SendMessage, fx.PublishTx, fx.ForceClosed, fx.CommandReply]
     tx = effects[2].tx
-    assert transaction.txid(tx) == pair.alice.channel.local_commit.txid == pair.bob.channel.remote_commit.txid
+    assert (
+        transaction.txid_of(tx) == pair.alice.channel.local_commit.txid == pair.bob.channel.remote_commit.txid
+    )
     pair.settle()
     assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
     assert "operator" in pair.bob.channel.failure

@@ -12,7 +12,7 @@ from claim_checks import CLOSED_AT, WALLET, Life, Seen, accepted
 from msgspec.structs import replace
 
 from node.bitcoin.scripts import PAY_TO_ANCHOR, anchor, p2wsh
-from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.onchain.spends import SETTLED_BLOCKS
@@ -78,7 +78,7 @@ def test_whatever_ends_a_channel_everybody_gets_what_is_theirs(engine, kind, off
                     assert taken["other"] == everything, "a cheater keeps nothing"
                 elif number == newest:
                     assert taken["holder"] | taken["other"] == everything, "each output has an owner"
-                assert all(claim.txid == txid(tx) for claim in ours.claims())
+                assert all(claim.txid == txid_of(tx) for claim in ours.claims())
                 for seen in (ours, theirs):
                     told_once(seen, life)
                 combinations += 2

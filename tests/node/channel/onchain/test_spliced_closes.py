@@ -8,7 +8,7 @@ from splice_pair import ADDRESS, SplicePair, WalletEnd, confirm, unconfirm
 
 from lnsim.chain.model import ChainUtxo
 from node.bitcoin.scripts import anchor, funding_script, p2wsh
-from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid
+from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel import fundings
@@ -41,7 +41,9 @@ def closed_by(end, tx, height):
 def claimed(engine, end, tx):
     """The outputs of `tx` that this side takes, with witnesses that the engine accepts."""
     found = claims(end.channel, end.keys)
-    assert all(claim.txid == txid(tx) and accepted(engine, end, claim, parse(tx).outputs) for claim in found)
+    assert all(
+        claim.txid == txid_of(tx) and accepted(engine, end, claim, parse(tx).outputs) for claim in found
+    )
     return {claim.output_index for claim in found}
 
 
@@ -95,10 +97,10 @@ def test_every_commitment_on_every_funding(engine, kind, stage):
         for (funding_txid, number), tx in holder.commitments.items():
             ours, theirs = copy_of(holder), copy_of(pair.other(holder))
             for end in (ours, theirs):
-                if stage != "pending" and funding_txid != txid(txs[0]):
+                if stage != "pending" and funding_txid != txid_of(txs[0]):
                     unconfirm(end, txs[0])
                 for splice in txs:
-                    if txid(splice) == funding_txid:
+                    if txid_of(splice) == funding_txid:
                         confirm(end, splice, pair.height + 1)
                 closed_by(end, tx, pair.height + 2)
                 assert end.channel.funding.txid == funding_txid
@@ -121,7 +123,7 @@ def test_a_breach_long_after_the_lock(engine):
     remember(pair)
     number = pair.bob.channel.local_commit.number
     pair.mine(blocks=IRREVOCABLE_BLOCKS - 6)
-    assert [each.info.txid for each in pair.alice.channel.splicing.inactive] == [txid(txs[1])]
+    assert [each.info.txid for each in pair.alice.channel.splicing.inactive] == [txid_of(txs[1])]
     pair.mine(blocks=3)
     assert pair.alice.channel.funding_outpoints == (pair.alice.channel.funding.outpoint,)
     assert pair.alice.channel.splicing.current is None
@@ -140,9 +142,9 @@ def test_a_force_close_follows_the_chain(engine):
     alice.do(ev.ForceClose(1, "test"))
     for step, funding_txid in (
         (lambda: None, first),
-        (lambda: confirm(alice, txs[1], pair.height + 1), txid(txs[1])),
+        (lambda: confirm(alice, txs[1], pair.height + 1), txid_of(txs[1])),
         (lambda: unconfirm(alice, txs[1]), first),
-        (lambda: confirm(alice, txs[0], pair.height + 1), txid(txs[0])),
+        (lambda: confirm(alice, txs[0], pair.height + 1), txid_of(txs[0])),
     ):
         step()
         assert alice.channel.funding.txid == funding_txid
@@ -157,7 +159,7 @@ def test_a_force_close_follows_the_chain(engine):
 def test_a_force_close_does_not_wait_behind_an_unconfirmed_splice():
     pair, txs = busy_pair()
     alice, first = pair.alice, pair.alice.channel.funding.txid
-    theirs = ev.FundingSpent(published_on(pair.bob, txid(txs[0])), 0, alice.candidates[0].outpoint)
+    theirs = ev.FundingSpent(published_on(pair.bob, txid_of(txs[0])), 0, alice.candidates[0].outpoint)
     for event in (theirs, ev.ForceClose(1, "test"), theirs):
         alice.do(event)
     assert [parse(tx).inputs[0].txid for tx in alice.published("commitment")] == [first]
@@ -168,7 +170,7 @@ def test_a_commitment_on_a_splice_that_has_lost_is_not_taken_for_the_close():
     """No eviction is reported for it, and CPFP would go to it in place of our commitment."""
     pair, txs = busy_pair()
     alice = pair.alice
-    alice.do(ev.FundingSpent(published_on(pair.bob, txid(txs[0])), 0, alice.candidates[0].outpoint))
+    alice.do(ev.FundingSpent(published_on(pair.bob, txid_of(txs[0])), 0, alice.candidates[0].outpoint))
     pair.lock(txs[1])
     pair.mine(blocks=IRREVOCABLE_BLOCKS)
     alice.do(ev.ForceClose(1, "test"))
@@ -177,7 +179,7 @@ def test_a_commitment_on_a_splice_that_has_lost_is_not_taken_for_the_close():
 
 def test_a_close_that_is_reported_before_its_splice(engine):
     pair, txs = busy_pair()
-    tx = pair.bob.commitments[txid(txs[0]), pair.bob.channel.local_commit.number]
+    tx = pair.bob.commitments[txid_of(txs[0]), pair.bob.channel.local_commit.number]
     closed_by(pair.alice, tx, pair.height + 1)
     confirm(pair.alice, txs[0], pair.height + 1)
     assert claimed(engine, pair.alice, tx)
@@ -206,7 +208,7 @@ def test_a_reorg_confirms_another_candidate_after_the_lock(engine, is_used):
     confirm(alice, txs[1], pair.height + 1)
     assert alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
     (tx,) = alice.published("commitment")
-    assert parse(tx).inputs[0].txid == txid(txs[0 if is_used else 1]), "never a revoked one"
+    assert parse(tx).inputs[0].txid == txid_of(txs[0 if is_used else 1]), "never a revoked one"
     assert spends_funding(engine, alice.channel, tx)
 
 
@@ -218,7 +220,7 @@ def test_our_revoked_commitment_is_not_published_when_a_breach_leaves_the_chain(
     unconfirm(alice, txs[0])
     closed_by(alice, published_on(pair.bob, first.txid), pair.height + 1)
     alice.do(ev.FundingUnspent(first.outpoint))
-    assert [parse(tx).inputs[0].txid for tx in alice.published("commitment")] == [txid(txs[0])]
+    assert [parse(tx).inputs[0].txid for tx in alice.published("commitment")] == [txid_of(txs[0])]
 
 
 def published_on(end, funding_txid):
@@ -269,7 +271,7 @@ def from_backup(end):
 
 def somebody_elses(tx):
     index = [output.script for output in parse(tx).outputs].index(ADDRESS)
-    spend = TxIn(txid(tx), index, witness=(b"", b"s", b"s", b"script"))
+    spend = TxIn(txid_of(tx), index, witness=(b"", b"s", b"s", b"script"))
     return Transaction(2, (spend,), (TxOut(1_000, ADDRESS),), 0).serialize()
 
 
@@ -307,6 +309,6 @@ def test_a_backup_names_a_funding_that_is_confirmed():
     first = pair.alice.channel.funding.txid
     pair.lock(tx := pair.splice(pair.alice, 100_000))
     backup = backup_of(pair.alice.channel, 0, "")
-    assert (backup.funding_txid, backup.channel_id) == (txid(tx), pair.alice.channel.channel_id)
+    assert (backup.funding_txid, backup.channel_id) == (txid_of(tx), pair.alice.channel.channel_id)
     unconfirm(pair.alice, tx)
     assert backup_of(pair.alice.channel, 0, "").funding_txid == first

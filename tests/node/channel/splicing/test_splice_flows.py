@@ -5,7 +5,7 @@ from channel_pair import ANCHORS, FEERATES, HEIGHT, ONION, STATIC
 from msgspec.structs import replace
 from splice_pair import COMMAND, SPLICING, SplicePair, confirm
 
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel import limits
@@ -63,7 +63,7 @@ def test_a_single_splice(kind, name, amount_sat):
     assert end.channel.local_msat == before_msat + (amount_sat - fee_sat) * 1_000 - 10_000_000
     assert other.channel.funding_sat == 1_000_000 + amount_sat - fee_sat
     assert [(e.previous.sat, e.funding.info.txid) for e in end.told(fx.FundingChanged)] == [
-        (1_000_000, txid(tx))
+        (1_000_000, txid_of(tx))
     ]
     assert end.channel.splicing.former_short_channel_ids == ((HEIGHT + 1) << 40 | 7 << 16,)
 
@@ -98,7 +98,7 @@ def test_replacements_and_updates_that_cross_splice_locked():  # bolt2.commitmen
     assert alice.candidates
     pair.settle()
     pair.assert_healthy()
-    assert alice.channel.funding.txid == txid(second)
+    assert alice.channel.funding.txid == txid_of(second)
     pair.lock(pair.splice(bob, -50_000))
     pair.assert_healthy()
     assert no_complaints(pair)
@@ -199,9 +199,9 @@ def test_disconnections_around_splice_locked():
     pair.mine(tx, ends=[alice])
     pair.bounce()
     named = [end.sent(bolt2.ChannelReestablish)[-1].my_current_funding_locked for end in pair.ends]
-    assert named == [bolt2.NextFunding(txid(tx), 0), bolt2.NextFunding(first, 0)]
+    assert named == [bolt2.NextFunding(txid_of(tx), 0), bolt2.NextFunding(first, 0)]
     pair.mine(tx, ends=[bob])
-    assert bob.channel.funding.txid == txid(tx)
+    assert bob.channel.funding.txid == txid_of(tx)
     pair.add(alice)
     alice.do(ev.SignCommitment())
     pair.bounce()
@@ -223,7 +223,7 @@ def test_a_splice_that_locks_between_the_two_channel_reestablish(is_told):
         pair.bob.outbox.pop()
     pair.pay(pair.bob)
     pair.assert_healthy()
-    assert pair.alice.channel.funding.txid == txid(tx)
+    assert pair.alice.channel.funding.txid == txid_of(tx)
 
 
 def story(pair):
@@ -396,7 +396,7 @@ def test_different_candidates_do_not_lock():  # bolt2.splice_locked.different
     pair.alice.do(ev.FundingUnconfirmed(pair.alice.candidates[0].outpoint))
     confirm(pair.alice, second, pair.height + 1)
     pair.settle()
-    assert pair.alice.channel.funding.txid == pair.bob.channel.funding.txid == txid(second)
+    assert pair.alice.channel.funding.txid == pair.bob.channel.funding.txid == txid_of(second)
 
 
 def test_the_peer_cannot_bump_away_our_splice_or_make_it_dearer():
@@ -475,7 +475,7 @@ def test_a_close_waits_for_the_lock():  # bolt2.shutdown.our_splice, bolt2.splic
     pair.mine(tx)
     pair.settle()
     assert [end.channel.phase for end in pair.ends] == [ChannelLifecycle.CLOSING] * 2
-    assert txid(tx) in alice.published("mutual close")[0]
+    assert txid_of(tx) in alice.published("mutual close")[0]
     assert pair.start(alice, 100_000)[0].error
 
 

@@ -5,7 +5,7 @@ from channel_pair import HEIGHT, ONION, funding_tx
 from msgspec.structs import replace
 from splice_pair import ADDRESS, SPLICING, SplicePair
 
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.fundings import is_withdrawn
@@ -293,7 +293,7 @@ def test_we_may_repeat_our_own_aborted_splice():
     pair.until(pair.alice, bolt2.CommitmentSigned)
     pair.bounce()
     (aborted,) = pair.alice.channel.splicing.aborted
-    assert txid(pair.splice(pair.alice, -100_000)) == aborted.txid
+    assert txid_of(pair.splice(pair.alice, -100_000)) == aborted.txid
 
 
 def test_the_peer_adds_another_channels_funding_to_our_splice_out():

@@ -5,7 +5,7 @@ from channel_pair import FEERATES, HEIGHT, ONION
 from msgspec.structs import replace
 from splice_pair import SplicePair, confirm
 
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel import fundings, limits
@@ -124,7 +124,7 @@ def test_a_disowned_splice_that_confirms_is_one_that_we_can_close(amount_sat):
     tx = disown(pair, amount_sat)
     pair.mine(tx, ends=[pair.bob])
     pair.bob.do(ev.ForceClose(1, "by hand"))
-    assert txid(tx) in pair.bob.published("commitment")[-1]
+    assert txid_of(tx) in pair.bob.published("commitment")[-1]
 
 
 @pytest.mark.parametrize("name", ["alice", "bob"])
@@ -135,7 +135,7 @@ def test_a_disowned_splice_does_not_block_a_cooperative_close(name):
     pair.settle()
     assert [end.channel.phase for end in pair.ends] == [ChannelLifecycle.CLOSING] * 2
     confirm(pair.bob, tx, pair.height + 1)
-    assert txid(tx) in pair.bob.published("commitment")[-1]
+    assert txid_of(tx) in pair.bob.published("commitment")[-1]
 
 
 def test_a_double_spend_ends_the_stall_only_once_it_is_deep():

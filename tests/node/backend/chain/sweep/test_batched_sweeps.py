@@ -7,7 +7,7 @@ from force_closes import left, mine, paid, rest, send
 from forwards import PREIMAGE, forward
 from wallets import ON_BUILTIN
 
-from node.bitcoin.transaction import txid
+from node.bitcoin.transaction import txid_of
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.wire.features import ChannelType
@@ -28,7 +28,7 @@ async def both_close(bench: Bench) -> set[bytes]:
     for close in closes:
         await send(bench, close)
     await mine(bench)
-    return {txid(close) for close in closes}
+    return {txid_of(close) for close in closes}
 
 
 def claims_of(bench: Bench, closes: set[bytes]) -> list[int]:
@@ -89,7 +89,7 @@ async def test_outputs_with_a_deadline_are_not_batched(bench) -> None:
     for close in (revoked, honest):
         await send(bench, close)
     await mine(bench)
-    assert claims_of(bench, {txid(revoked), txid(honest)}) == [1, 2]
+    assert claims_of(bench, {txid_of(revoked), txid_of(honest)}) == [1, 2]
 
 
 @pytest.mark.parametrize("restarts", [False, True])

@@ -6,7 +6,7 @@ import pytest
 from splice_pair import SplicePair, confirm
 
 from node.backend.chain.sweep.requests import commitment_of, unconfirmed_commitment
-from node.bitcoin.transaction import parse, txid
+from node.bitcoin.transaction import parse, txid_of
 from node.channel import events as ev
 
 
@@ -17,7 +17,7 @@ def test_the_fee_of_a_commitment_on_a_splice_that_is_not_locked(amount_sat):
     splice = pair.splice(alice, amount_sat)
     bob.remember()
     (funding,) = alice.candidates
-    tx = bob.commitments[txid(splice), bob.channel.local_commit.number]
+    tx = bob.commitments[txid_of(splice), bob.channel.local_commit.number]
     confirm(alice, splice, alice.channel.height + 1)
     alice.do(ev.FundingSpent(tx, 0, funding.outpoint))
 

@@ -85,7 +85,7 @@ async def paused_round(rig):
 def idle_children(rig):
     """The mempool's children of commitments without HTLCs."""
     channels = (each.channel for each in rig.bench.backend.channels.closing.values())
-    idle = {transaction.txid(ch.spent.tx) for ch in channels if ch.spent and not ch.received}
+    idle = {transaction.txid_of(ch.spent.tx) for ch in channels if ch.spent and not ch.received}
     txs = (
         bytes.fromhex(rig.ledger.rpc("getrawtransaction", name)) for name in rig.ledger.rpc("getrawmempool")
     )
@@ -124,7 +124,7 @@ async def test_idle_closes_leave_the_wallet_to_an_htlc_that_drops_out_of_the_rou
         async def reorged(outpoints):
             """bitcoind's answer after a reorg that the node has not heard of yet."""
             found = zip(outpoints, await unspent(outpoints), strict=True)
-            return [is_there and name != transaction.txid(commitments[0]) for (name, _), is_there in found]
+            return [is_there and name != transaction.txid_of(commitments[0]) for (name, _), is_there in found]
 
         if trouble == "reorg":
             client.unspent = reorged

@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 from wallets import ON_BOTH_WALLETS, ON_BUILTIN
 
 from node.bitcoin.scripts import PAY_TO_ANCHOR
-from node.bitcoin.transaction import TxOut, txid
+from node.bitcoin.transaction import TxOut, txid_of
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.crypto.hashes import sha256
@@ -56,7 +56,7 @@ def anchor_of(commitment):
 
 def child_of(rig, commitment):
     """The mempool entry of the commitment's one child."""
-    (name,) = rig.ledger.rpc("getmempoolentry", txid(commitment)[::-1].hex())["spentby"]
+    (name,) = rig.ledger.rpc("getmempoolentry", txid_of(commitment)[::-1].hex())["spentby"]
     return rig.ledger.rpc("getmempoolentry", name) | {"tx": Tx(rig.ledger.rpc("getrawtransaction", name))}
 
 
@@ -125,7 +125,7 @@ async def test_our_output_of_the_peers_commitment_replaces_its_pinning_child_wit
     rig.ledger.sat_per_vbyte = SPIKE
     commitment = await peer_closes(rig, rig.alice, coin, 5_000, first=[TxOut(330, coin.script)] * 20)
     child = child_of(rig, commitment)
-    assert {name for name, _ in child["tx"].outpoints} == {txid(commitment)}
+    assert {name for name, _ in child["tx"].outpoints} == {txid_of(commitment)}
     assert SPIKE * 0.99 < package_rate(child) < SPIKE * 1.05
     assert sat(child["fees"]["base"]) == pytest.approx(predicted["cpfp_fee_sat"], rel=0.05)
     await assert_books_add_up(rig)
