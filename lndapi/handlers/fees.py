@@ -46,15 +46,15 @@ async def fee_report(node: HandlerContext, _: ln.FeeReportRequest) -> ln.FeeRepo
     )
 
 
-def _channel_fees(view: ChannelDetails, terms: LocalPolicy) -> ln.ChannelFeeReport:
+def _channel_fees(view: ChannelDetails, policy: LocalPolicy) -> ln.ChannelFeeReport:
     return ln.ChannelFeeReport(
         chan_id=stages.chan_id(view),
         channel_point=view["funding_outpoint"] or "",
-        base_fee_msat=terms["base_msat"],
-        fee_per_mil=terms["ppm"],
-        fee_rate=terms["ppm"] / PPM,
-        inbound_base_fee_msat=-terms["inbound_discount_base_msat"],
-        inbound_fee_per_mil=-terms["inbound_discount_ppm"],
+        base_fee_msat=policy["base_msat"],
+        fee_per_mil=policy["ppm"],
+        fee_rate=policy["ppm"] / PPM,
+        inbound_base_fee_msat=-policy["inbound_discount_base_msat"],
+        inbound_fee_per_mil=-policy["inbound_discount_ppm"],
     )
 
 
@@ -117,10 +117,10 @@ async def _update(
     return None
 
 
-def _beyond_limits(wanted: SetFeesArguments, terms: LocalPolicy, limits: ChannelLimits) -> str:
+def _beyond_limits(wanted: SetFeesArguments, policy: LocalPolicy, limits: ChannelLimits) -> str:
     """Why the HTLC limits are invalid, if they are. The node would silently clamp them to what the peer allows."""
-    least = wanted.get("htlc_minimum_msat", terms["htlc_minimum_msat"])
-    most = wanted.get("htlc_maximum_msat", terms["htlc_maximum_msat"])
+    least = wanted.get("htlc_minimum_msat", policy["htlc_minimum_msat"])
+    most = wanted.get("htlc_maximum_msat", policy["htlc_maximum_msat"])
     if least < (limit := limits["htlc_minimum_msat"]):
         return f"min htlc amount of {least} mSAT is below min htlc parameter of {limit} mSAT"
     if most > (limit := limits["max_htlc_value_in_flight_msat"]):

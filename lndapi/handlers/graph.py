@@ -246,10 +246,10 @@ async def _with_ours(
     """The edges by short channel id, with our channels added where gossip lacks them. `of`: only that node's."""
     edges = {each.short_channel_id: each for each in public}
     for view in await node.api.channeldetails(node_id=None if of == own_id else of):
-        name, terms, close = view["short_channel_id"], view["terms"], view["close"]
-        if not name or stages.stage(view) < ChannelStage.OPEN or not terms or (close and close["height"]):
+        name, policies, close = view["short_channel_id"], view["terms"], view["close"]
+        if not name or stages.stage(view) < ChannelStage.OPEN or not policies or (close and close["height"]):
             continue
-        peer, ours, theirs = view["node_id"], terms["local"], terms["remote"]
+        peer, ours, theirs = view["node_id"], policies["local"], policies["remote"]
         ends, direct = ((own_id, peer), [ours, theirs]) if own_id < peer else ((peer, own_id), [theirs, ours])
         edge = edges.get(name) or LndEdge(name, ends, 0, None, direct, is_announced=False)
         edges[name] = edge._replace(
@@ -281,16 +281,16 @@ def _described(view: GraphNodeDetails | NodeInfo, *, updated_s: int) -> ln.Light
 
 
 def _edge(view: LndEdge, *, proof: bool) -> ln.ChannelEdge:
-    name, terms = view.short_channel_id, view.policies
+    name, policies = view.short_channel_id, view.policies
     edge = ln.ChannelEdge(
         channel_id=short_channel_id(name),
         chan_point=f"{view.funding_txid or UNKNOWN_TXID}:{name.rpartition('x')[2]}",
-        last_update=max((each["updated_s"] for each in terms if each), default=0),
+        last_update=max((each["updated_s"] for each in policies if each), default=0),
         node1_pub=view.ends[0],
         node2_pub=view.ends[1],
         capacity=view.capacity_sat,
-        node1_policy=_policy(terms[0]),
-        node2_policy=_policy(terms[1]),
+        node1_policy=_policy(policies[0]),
+        node2_policy=_policy(policies[1]),
     )
     if proof and view.signatures is not None:
         signed = edge.auth_proof
@@ -304,27 +304,27 @@ def _der(signature: str) -> bytes:
     return bytes(wallycore.ec_sig_to_der(bytes.fromhex(signature)))
 
 
-def _policy(terms: Policy | None) -> ln.RoutingPolicy | None:
-    if terms is None:
+def _policy(routing_policy: Policy | None) -> ln.RoutingPolicy | None:
+    if routing_policy is None:
         return None
     policy = ln.RoutingPolicy(
-        time_lock_delta=terms["cltv_delta"],
-        min_htlc=min(terms["htlc_minimum_msat"], MAX_INT64),
-        max_htlc_msat=terms["htlc_maximum_msat"],
-        fee_base_msat=terms["base_msat"],
-        fee_rate_milli_msat=terms["ppm"],
-        disabled=terms["disabled"],
-        last_update=terms["updated_s"],
+        time_lock_delta=routing_policy["cltv_delta"],
+        min_htlc=min(routing_policy["htlc_minimum_msat"], MAX_INT64),
+        max_htlc_msat=routing_policy["htlc_maximum_msat"],
+        fee_base_msat=routing_policy["base_msat"],
+        fee_rate_milli_msat=routing_policy["ppm"],
+        disabled=routing_policy["disabled"],
+        last_update=routing_policy["updated_s"],
     )
-    if "records" in terms:
-        gossip = cast(GraphPolicy, terms)
+    if "records" in routing_policy:
+        gossip = cast(GraphPolicy, routing_policy)
         policy.inbound_fee_base_msat = gossip["inbound_base_msat"]
         policy.inbound_fee_rate_milli_msat = gossip["inbound_ppm"]
         for kind, value in gossip["records"].items():
             if kind != INBOUND_FEES:
                 policy.custom_records[int(kind)] = bytes.fromhex(value)
-    elif "inbound_discount_ppm" in terms:
-        local = cast(LocalPolicy, terms)
+    elif "inbound_discount_ppm" in routing_policy:
+        local = cast(LocalPolicy, routing_policy)
         policy.inbound_fee_base_msat = -local["inbound_discount_base_msat"]
         policy.inbound_fee_rate_milli_msat = -local["inbound_discount_ppm"]
     return policy

@@ -53,7 +53,7 @@ def shown_invoice(view: InvoiceInfo) -> ln.Invoice:
         is_keysend=view["keysend"],
     )
     if view["bolt11"]:
-        shown.MergeFrom(_terms(request_fields.decoded(view["bolt11"])))
+        shown.MergeFrom(_decoded_fields(request_fields.decoded(view["bolt11"])))
     else:
         blank = ln.Invoice(
             payment_addr=bytes(32), cltv_expiry=KEYSEND_CLTV_EXPIRY, features=feature_map(KEYSEND_FEATURES)
@@ -62,7 +62,7 @@ def shown_invoice(view: InvoiceInfo) -> ln.Invoice:
     return shown
 
 
-def _terms(invoice: Bolt11Invoice) -> ln.Invoice:
+def _decoded_fields(invoice: Bolt11Invoice) -> ln.Invoice:
     return ln.Invoice(
         description_hash=invoice.description_hash or b"",
         expiry=invoice.expiry_s,

@@ -105,7 +105,7 @@ class ChannelChecker:
 
     def __init__(
         self,
-        terms: StaticChannelParams,
+        params: StaticChannelParams,
         halves: tuple[SideState, SideState],
         opener: int,
         feerate_per_kw: int,
@@ -114,20 +114,20 @@ class ChannelChecker:
         channel_id: bytes = b"",
         lower_node_id: int = US,
     ) -> None:
-        """A dual-funded channel has a `channel_id`, and `terms` without a funding."""
-        if terms.is_zero_fee:
-            most = max(terms.opener.max_htlcs, terms.accepter.max_htlcs)
+        """A dual-funded channel has a `channel_id`, and `params` without a funding."""
+        if params.is_zero_fee:
+            most = max(params.opener.max_htlcs, params.accepter.max_htlcs)
             require(not feerate_per_kw, f"a zero-fee channel with a feerate of {feerate_per_kw}")
             require(most <= MAX_ZERO_FEE_HTLCS, f"a zero-fee channel for {most} HTLCs")
-        txid, index = terms.funding_txid, terms.funding_index.to_bytes(2, "big")
+        txid, index = params.funding_txid, params.funding_index.to_bytes(2, "big")
         self.channel_id = channel_id or txid[:-2] + bytes(
             a ^ b for a, b in zip(txid[-2:], index, strict=True)
         )
-        self.fundings = FundingChecker(terms, opener, lower_node_id)
+        self.fundings = FundingChecker(params, opener, lower_node_id)
         # the batch that each side is sending: its size, and its messages so far
         self._batches: dict[int, tuple[int, list[bolt2.CommitmentSigned]]] = {}
         self._signed_at_lock = [0, 0]  # by each side, when the last splice locked
-        self.terms = terms
+        self.params = params
         self.halves = halves
         self.is_open = True
         self.htlcs: list[TrackedHtlc] = []
@@ -135,7 +135,7 @@ class ChannelChecker:
         # position in the opener's updates, and the feerate from there on
         self._feerates = [(-1, feerate_per_kw)]
         self._base_msat = [push_msat, push_msat]  # of either side, without HTLCs that are still to be counted
-        self._base_msat[opener] = terms.funding_sat * 1_000 - push_msat
+        self._base_msat[opener] = params.funding_sat * 1_000 - push_msat
         # the channel_reestablish of each side
         self._returning: dict[int, bolt2.ChannelReestablish] = {}
         self._owing_ready: set[int] = set()  # sides that must resend channel_ready
@@ -234,7 +234,7 @@ class ChannelChecker:
             self._check_reserve(by, funding, self._balances(self._next(by), by, funding)[by])
 
     def _check_reserve(self, side: int, funding: Funding, left_msat: int) -> None:
-        other = funding.terms.accepter if side == self._opener else funding.terms.opener
+        other = funding.params.accepter if side == self._opener else funding.params.opener
         require(left_msat >= other.reserve_sat * 1_000, f"{left_msat} msat are left, less than its reserve")
 
     def _fail(self, by: int, message: bolt2.UpdateFailHtlc | bolt2.UpdateFailMalformedHtlc) -> None:
@@ -260,7 +260,7 @@ class ChannelChecker:
         own.said += 1
 
     def _fee(self, by: int, feerate_per_kw: int) -> None:
-        require(not self.terms.is_zero_fee, "update_fee in a zero-fee channel")
+        require(not self.params.is_zero_fee, "update_fee in a zero-fee channel")
         require(by == self._opener, "update_fee from the one who does not pay it")
         self._feerates.append((self.halves[by].said, feerate_per_kw))
         self.halves[by].said += 1
@@ -288,7 +288,9 @@ class ChannelChecker:
     def may_be_dust(self, htlc: TrackedHtlc) -> bool:
         """Whether a commitment may have no output for it (BOLT 3, trimmed outputs)."""
         fee_sat = (
-            0 if self.terms.has_anchors else SUCCESS_WEIGHT * max(rate for _, rate in self._feerates) // 1_000
+            0
+            if self.params.has_anchors
+            else SUCCESS_WEIGHT * max(rate for _, rate in self._feerates) // 1_000
         )
         return htlc.amount_msat // 1_000 < fee_sat + max(half.party.dust_limit_sat for half in self.halves)
 
@@ -318,7 +320,7 @@ class ChannelChecker:
             balances_msat = self._balances(covered, by, funding)
             require(min(balances_msat) >= 0, "a signature for a splice that takes more than a balance")
             for index, output in enumerate(attempt.tx.outputs):
-                if index != funding.terms.funding_index and attempt.contributions_sat[output.by] < 0:
+                if index != funding.params.funding_index and attempt.contributions_sat[output.by] < 0:
                     self._check_reserve(output.by, funding, balances_msat[output.by])
             self._check(by, funding, covered, own.signed, message.signature, message.htlc_signatures)
         else:
@@ -365,7 +367,7 @@ class ChannelChecker:
             ),
         )
         wrong = signature_error(
-            funding.terms, state, signature, htlc_signatures, of_opener=other == self._opener
+            funding.params, state, signature, htlc_signatures, of_opener=other == self._opener
         )
         require(not wrong, f"signatures: {wrong}")
 

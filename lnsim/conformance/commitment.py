@@ -81,7 +81,7 @@ Output = tuple[
 
 
 def signature_error(
-    terms: StaticChannelParams,
+    params: StaticChannelParams,
     state: CommitmentSpec,
     signature: bytes,
     htlc_signatures: Sequence[bytes],
@@ -89,29 +89,29 @@ def signature_error(
     of_opener: bool,
 ) -> str:
     """What is wrong with the signatures for this commitment, if anything."""
-    holder, other = (terms.opener, terms.accepter) if of_opener else (terms.accepter, terms.opener)
-    outputs = _outputs(terms, state, holder, other, of_opener=of_opener)
-    sequence, locktime = _number(terms, state.number)
-    outpoint = terms.funding_txid + terms.funding_index.to_bytes(4, "little")
+    holder, other = (params.opener, params.accepter) if of_opener else (params.accepter, params.opener)
+    outputs = _outputs(params, state, holder, other, of_opener=of_opener)
+    sequence, locktime = _number(params, state.number)
+    outpoint = params.funding_txid + params.funding_index.to_bytes(4, "little")
     paid = _serialized(outputs)
     funding = funding_script(holder.funding, other.funding)
-    digest = _digest(terms, outpoint, sequence, funding, terms.funding_sat, paid, locktime, ALL)
+    digest = _digest(params, outpoint, sequence, funding, params.funding_sat, paid, locktime, ALL)
     if not verify(other.funding, digest, signature):
         return f"its signature is not that of commitment {state.number} as BOLT 3 has it"
     pending = [(place, output) for place, output in enumerate(outputs) if output[3] is not None]
     if len(pending) != len(htlc_signatures):
         return f"{len(htlc_signatures)} HTLC signatures, and {len(pending)} HTLCs have outputs"
-    raw = terms.version + b"\1" + outpoint + b"\0" + sequence.to_bytes(4, "little")
+    raw = params.version + b"\1" + outpoint + b"\0" + sequence.to_bytes(4, "little")
     txid = hash256(raw + _size(len(outputs)) + paid + locktime.to_bytes(4, "little"))
     key = _derived(other.htlc, state.point)
     for (place, output), htlc_signature in zip(pending, htlc_signatures, strict=True):
-        if not verify(key, _htlc_digest(terms, state, holder, other, txid, place, output), htlc_signature):
+        if not verify(key, _htlc_digest(params, state, holder, other, txid, place, output), htlc_signature):
             return f"an HTLC of {output[0]} sat has a wrong signature"
     return ""
 
 
 def _outputs(
-    terms: StaticChannelParams,
+    params: StaticChannelParams,
     state: CommitmentSpec,
     holder: SideParams,
     other: SideParams,
@@ -122,11 +122,11 @@ def _outputs(
     outputs = [
         (htlc.amount_msat // 1_000, _p2wsh(script), htlc.cltv_expiry, htlc, script)
         for htlc in state.htlcs
-        if htlc.amount_msat // 1_000 >= holder.dust_limit_sat + _htlc_fee_sat(terms, state, htlc)
-        for script in (_htlc(terms, state, holder, other, htlc),)
+        if htlc.amount_msat // 1_000 >= holder.dust_limit_sat + _htlc_fee_sat(params, state, htlc)
+        for script in (_htlc(params, state, holder, other, htlc),)
     ]
-    weight = (1_124 if terms.has_anchors else 724) + HTLC_WEIGHT * len(outputs)
-    cost_sat = state.feerate_per_kw * weight // 1_000 + (2 * ANCHOR_SAT if terms.has_anchors else 0)
+    weight = (1_124 if params.has_anchors else 724) + HTLC_WEIGHT * len(outputs)
+    cost_sat = state.feerate_per_kw * weight // 1_000 + (2 * ANCHOR_SAT if params.has_anchors else 0)
     holder_sat = state.holder_msat // 1_000 - (cost_sat if of_opener else 0)
     other_sat = state.other_msat // 1_000 - (0 if of_opener else cost_sat)
     has_holder, has_other = (sat >= max(1, holder.dust_limit_sat) for sat in (holder_sat, other_sat))
@@ -134,26 +134,26 @@ def _outputs(
     if has_holder:
         found.append((holder_sat, _p2wsh(_delayed(state, holder, other))))
     if has_other:
-        found.append((other_sat, _to_other(terms, other)))
-    if terms.has_anchors:
+        found.append((other_sat, _to_other(params, other)))
+    if params.has_anchors:
         has_htlcs = bool(outputs)
         found += [(ANCHOR_SAT, _anchor(holder))] if has_holder or has_htlcs else []
         found += [(ANCHOR_SAT, _anchor(other))] if has_other or has_htlcs else []
-    if terms.is_zero_fee:
-        left_sat = terms.funding_sat - sum(each[0] for each in outputs) - sum(sat for sat, _ in found)
+    if params.is_zero_fee:
+        left_sat = params.funding_sat - sum(each[0] for each in outputs) - sum(sat for sat, _ in found)
         found.append((min(left_sat, MAX_SHARED_ANCHOR_SAT), SHARED_ANCHOR))
     every = [*outputs, *((sat, script, 0, None, b"") for sat, script in found)]
     return sorted(every, key=lambda output: output[:3])
 
 
-def _htlc_fee_sat(terms: StaticChannelParams, state: CommitmentSpec, htlc: CommittedHtlc) -> int:
+def _htlc_fee_sat(params: StaticChannelParams, state: CommitmentSpec, htlc: CommittedHtlc) -> int:
     """The fee of the HTLC transaction. With anchors it is 0, and the broadcaster adds the fee."""
     weight = TIMEOUT_WEIGHT if htlc.offered else SUCCESS_WEIGHT
-    return 0 if terms.has_anchors else state.feerate_per_kw * weight // 1_000
+    return 0 if params.has_anchors else state.feerate_per_kw * weight // 1_000
 
 
 def _htlc_digest(
-    terms: StaticChannelParams,
+    params: StaticChannelParams,
     state: CommitmentSpec,
     holder: SideParams,
     other: SideParams,
@@ -164,23 +164,23 @@ def _htlc_digest(
     """BOLT 3, HTLC-timeout and HTLC-success transactions."""
     sat, _, _, htlc, script = output
     assert htlc is not None, "the others have no second transaction"
-    paid_sat = sat - _htlc_fee_sat(terms, state, htlc)
+    paid_sat = sat - _htlc_fee_sat(params, state, htlc)
     paid = _paid(paid_sat, _p2wsh(_delayed(state, holder, other)))
-    kind = SINGLE_ANYONECANPAY if terms.has_anchors or terms.is_zero_fee else ALL
+    kind = SINGLE_ANYONECANPAY if params.has_anchors or params.is_zero_fee else ALL
     outpoint = txid + place.to_bytes(4, "little")
     locktime = htlc.cltv_expiry if htlc.offered else 0
-    return _digest(terms, outpoint, int(terms.has_anchors), script, sat, paid, locktime, kind)
+    return _digest(params, outpoint, int(params.has_anchors), script, sat, paid, locktime, kind)
 
 
-def _number(terms: StaticChannelParams, number: int) -> tuple[int, int]:
+def _number(params: StaticChannelParams, number: int) -> tuple[int, int]:
     """The (sequence, locktime) that encode the obscured commitment number."""
-    factor = int.from_bytes(sha256(terms.opener.payment + terms.accepter.payment)[-6:], "big")
+    factor = int.from_bytes(sha256(params.opener.payment + params.accepter.payment)[-6:], "big")
     hidden = number ^ factor
     return 0x80 << 24 | hidden >> 24, 0x20 << 24 | hidden & 0xFFFFFF
 
 
 def _digest(
-    terms: StaticChannelParams,
+    params: StaticChannelParams,
     outpoint: bytes,
     sequence: int,
     script: bytes,
@@ -194,7 +194,7 @@ def _digest(
     if kind != ALL:
         spends = sequences = bytes(32)
     signed = (
-        terms.version,
+        params.version,
         *(spends, sequences, outpoint, _size(len(script)), script, sat.to_bytes(8, "little")),
         *(sequence.to_bytes(4, "little"), hash256(paid), locktime.to_bytes(4, "little")),
         kind.to_bytes(4, "little"),
@@ -217,8 +217,8 @@ def _delayed(state: CommitmentSpec, holder: SideParams, other: SideParams) -> by
     return IF + _push(revocation) + ELSE + waits + _push(delayed) + ENDIF + CHECKSIG
 
 
-def _to_other(terms: StaticChannelParams, other: SideParams) -> bytes:
-    if not terms.has_anchors:
+def _to_other(params: StaticChannelParams, other: SideParams) -> bytes:
+    if not params.has_anchors:
         return b"\0\x14" + hash160(other.payment)
     return _p2wsh(_push(other.payment) + CHECKSIGVERIFY + ONE + CSV)
 
@@ -228,7 +228,7 @@ def _anchor(party: SideParams) -> bytes:
 
 
 def _htlc(
-    terms: StaticChannelParams,
+    params: StaticChannelParams,
     state: CommitmentSpec,
     holder: SideParams,
     other: SideParams,
@@ -246,7 +246,7 @@ def _htlc(
     start = (
         DUP + HASH160 + revoked + EQUAL + IF + CHECKSIG + ELSE + theirs + SWAP + SIZE + b"\x01\x20" + EQUAL
     )
-    return start + ways + (ONE + CSV + DROP if terms.has_anchors else b"") + ENDIF
+    return start + ways + (ONE + CSV + DROP if params.has_anchors else b"") + ENDIF
 
 
 def _p2wsh(script: bytes) -> bytes:

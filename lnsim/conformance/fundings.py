@@ -36,12 +36,12 @@ FundingMessage = (
 class Funding(Struct, frozen=True):
     """A funding output. `added_sat`: what each side has put in by all interactive transactions up to it."""
 
-    terms: StaticChannelParams
+    params: StaticChannelParams
     added_sat: tuple[int, int] = (0, 0)
 
     @property
     def txid(self) -> bytes:
-        return self.terms.funding_txid
+        return self.params.funding_txid
 
 
 class Proposal(Struct, frozen=True):
@@ -84,9 +84,9 @@ class Attempt(Struct, eq=False):
 class FundingChecker:
     """Follows which fundings a channel has. Every method that checks raises BoltViolation."""
 
-    def __init__(self, terms: StaticChannelParams, opener: int, lower_node_id: int) -> None:
-        """The `terms` of a dual-funded channel have no funding yet."""
-        self.current = Funding(terms)
+    def __init__(self, params: StaticChannelParams, opener: int, lower_node_id: int) -> None:
+        """The `params` of a dual-funded channel have no funding yet."""
+        self.current = Funding(params)
         self._opener = opener
         self._lower_node_id = lower_node_id
         self._proposals: dict[int, Proposal] = {}
@@ -220,8 +220,8 @@ class FundingChecker:
         if proposal is None or bool(funding_key) != bool(proposal.funding_key):
             raise BoltViolation("an answer to a splice or an RBF attempt that nobody has proposed")
         self._proposals.clear()
-        terms, last = self.current.terms, proposal.replaces[-1] if proposal.replaces else None
-        dust_limit_sat = min(terms.opener.dust_limit_sat, terms.accepter.dust_limit_sat)
+        params, last = self.current.params, proposal.replaces[-1] if proposal.replaces else None
+        dust_limit_sat = min(params.opener.dust_limit_sat, params.accepter.dust_limit_sat)
         self._latest = Attempt(
             tx=InteractiveTx(1 - by, proposal.feerate_per_kw, proposal.locktime, dust_limit_sat),
             contributions_sat=(
@@ -252,9 +252,9 @@ class FundingChecker:
             if self._is_opening:
                 self._identify(message.shared_input_txid)
                 attempt.parent, self._attempts = self.current, [attempt]
-            outpoint = attempt.parent.txid, attempt.parent.terms.funding_index
+            outpoint = attempt.parent.txid, attempt.parent.params.funding_index
             require((message.shared_input_txid, message.prevtx_vout) == outpoint, "another shared input")
-        attempt.tx.hear(by, message, attempt.parent.terms.funding_sat)
+        attempt.tx.hear(by, message, attempt.parent.params.funding_sat)
 
     def commits_to(self, by: int, txid: bytes | None) -> Attempt | None:
         """The attempt that a commitment_signed outside of a batch is the first one for, if any."""
@@ -277,26 +277,26 @@ class FundingChecker:
         tx, parent, (ours_sat, theirs_sat) = attempt.tx, attempt.parent, attempt.contributions_sat
         shared = sum(each.is_shared for each in tx.inputs)
         require(shared == attempt.is_splice, f"a signature for a transaction with {shared} shared inputs")
-        funding_sat = parent.terms.funding_sat + ours_sat + theirs_sat
+        funding_sat = parent.params.funding_sat + ours_sat + theirs_sat
         index = tx.funding_index(b"\0\x20" + sha256(funding_script(*attempt.keys)), funding_sat)
         tx.check_fees(attempt.contributions_sat, index)
         tx.check_replaces([each.tx for each in attempt.replaces])
         opener, accepter = (
             replace(party, funding=attempt.keys[side], reserve_sat=funding_sat // RESERVE_DIVISOR)
             for party, side in (
-                (parent.terms.opener, self._opener),
-                (parent.terms.accepter, 1 - self._opener),
+                (parent.params.opener, self._opener),
+                (parent.params.accepter, 1 - self._opener),
             )
         )
-        terms = replace(
-            parent.terms,
+        params = replace(
+            parent.params,
             funding_txid=tx.txid,
             funding_index=index,
             funding_sat=funding_sat,
             opener=opener,
             accepter=accepter,
         )
-        return Funding(terms, (parent.added_sat[US] + ours_sat, parent.added_sat[PEER] + theirs_sat))
+        return Funding(params, (parent.added_sat[US] + ours_sat, parent.added_sat[PEER] + theirs_sat))
 
     def _sign(self, by: int, message: bolt2.TxSignatures) -> None:
         attempt = self._attempt(message.txid)
@@ -308,9 +308,9 @@ class FundingChecker:
         require(is_first or 1 - by in attempt.signed, "tx_signatures first, and its inputs are worth more")
         attempt.tx.check_witnesses(by, message.witnesses)
         if attempt.is_splice:
-            terms, signature = attempt.parent.terms, message.shared_input_signature
-            digest = attempt.tx.shared_digest(funding_script(terms.opener.funding, terms.accepter.funding))
-            key = (terms.opener if by == self._opener else terms.accepter).funding
+            params, signature = attempt.parent.params, message.shared_input_signature
+            digest = attempt.tx.shared_digest(funding_script(params.opener.funding, params.accepter.funding))
+            key = (params.opener if by == self._opener else params.accepter).funding
             require(
                 signature is not None and verify(key, digest, signature), "a wrong shared_input_signature"
             )

@@ -276,11 +276,11 @@ class ConformanceChecker:
         (opener, offer), accept = self._offers.pop(key), self._accepted.pop(key)
         require(isinstance(offer, bolt2.OpenChannel), "funding_created for open_channel2")
         assert isinstance(offer, bolt2.OpenChannel)
-        terms = _terms(
+        params = _channel_params(
             offer, accept, message.funding_txid, message.funding_output_index, offer.funding_satoshis
         )
         dialogue = ChannelChecker(
-            terms,
+            params,
             _halves(opener, offer, accept),
             opener,
             offer.feerate_per_kw,
@@ -298,7 +298,7 @@ class ConformanceChecker:
         assert isinstance(offer, bolt2.OpenChannel2)
         require(accept.channel_type == offer.channel_type, "accept_channel2 with another channel_type")
         dialogue = ChannelChecker(
-            _terms(offer, accept, b"", 0, 0),
+            _channel_params(offer, accept, b"", 0, 0),
             _halves(opener, offer, accept),
             opener,
             offer.commitment_feerate_perkw,
@@ -318,7 +318,9 @@ def _dual_funded_id(*revocation_basepoints: bytes) -> bytes:
     return sha256(b"".join(sorted(revocation_basepoints)))
 
 
-def _terms(offer: Offer, accept: Acceptance, txid: bytes, index: int, sat: int) -> StaticChannelParams:
+def _channel_params(
+    offer: Offer, accept: Acceptance, txid: bytes, index: int, sat: int
+) -> StaticChannelParams:
     features = Features.from_bytes(offer.channel_type or b"")
     return StaticChannelParams(
         has_anchors=features.supports(Feature.OPTION_ANCHORS),

@@ -190,14 +190,14 @@ def supply_complaints(topology: Topology) -> Complaints:
 def _balances(scenario: Scenario) -> Complaints:
     """The opener of a channel pays its first commitment's fee out of what it keeps."""
     topology = scenario.topology
-    terms: dict[str, ChannelsSpec | BetweenSpec] = {
+    specs: dict[str, ChannelsSpec | BetweenSpec] = {
         f"topology.peers.{name}.channels": spec.channels
         for name, spec in topology.peers.items()
         if spec.channels is not None and spec.channels.each and spec.implementation == OURS
     }
-    terms |= {f"topology.channels[{number}]": spec for number, spec in enumerate(topology.channels)}
+    specs |= {f"topology.channels[{number}]": spec for number, spec in enumerate(topology.channels)}
     estimate_per_kw = max(MIN_FEERATE_PER_KW, 2 * (topology.chain.min_feerate_per_kw or 0))
-    for path, spec in terms.items():
+    for path, spec in specs.items():
         if spec.type == "anchors":
             cost_sat = opener_cost_sat(ANCHORS, min(estimate_per_kw, ANCHOR_FEERATE_PER_KW), 0)
         else:

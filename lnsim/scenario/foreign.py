@@ -18,7 +18,7 @@ MIN_CAPACITY_SAT, MAX_CAPACITY_SAT = 200_000, (1 << 24) - 1  # Electrum's own li
 OPENER_FEE_SAT = 33_000  # of a commitment at 180 sat/vB, which it insists on where the chain is a regtest
 RESERVE_SHARE = 100  # this part of a capacity stays on either side
 
-Terms = ChannelsSpec | BetweenSpec
+AnyChannelsSpec = ChannelsSpec | BetweenSpec
 Written = Mapping[str, Any]  # a part of the file as it stands there, without defaults
 
 
@@ -27,7 +27,7 @@ def leaves(topology: Topology) -> frozenset[str]:
     return frozenset(name for group in _groups(topology) for name in node_names(group, topology.peers[group]))
 
 
-def for_leaf(spec: Terms) -> Terms:
+def for_leaf(spec: AnyChannelsSpec) -> AnyChannelsSpec:
     """These channel parameters, adjusted for a channel with a leaf at either end."""
     balance = round(spec.capacity_sat * spec.balance) / spec.capacity_sat
     return replace(spec, type=CHANNEL_TYPE, announce=False, balance=balance)
@@ -63,7 +63,7 @@ def _topology(topology: Topology, written: Written) -> Complaints:
         if spec.channels is not None and spec.channels.each:
             neighbours |= dict.fromkeys(node_names(group, spec), wl.HUB)
             path = f"topology.peers.{group}.channels"
-            yield from _terms(path, spec.channels, written["peers"][group]["channels"], opens=True)
+            yield from _check_channels(path, spec.channels, written["peers"][group]["channels"], opens=True)
     for number, between in enumerate(topology.channels):
         path = f"topology.channels[{number}]"
         for opener, acceptor in pairs_of(between, topology):
@@ -76,10 +76,10 @@ def _topology(topology: Topology, written: Written) -> Complaints:
                     f"{path}.of",
                     f"Electrum forwards nothing, so {leaf} has one neighbour that does; {remedy}",
                 )
-            yield from _terms(path, between, written["channels"][number], opens=leaf == opener)
+            yield from _check_channels(path, between, written["channels"][number], opens=leaf == opener)
 
 
-def _terms(path: str, spec: Terms, written: Written, *, opens: bool) -> Complaints:
+def _check_channels(path: str, spec: AnyChannelsSpec, written: Written, *, opens: bool) -> Complaints:
     if written.get("type", CHANNEL_TYPE) != CHANNEL_TYPE:
         yield f"{path}.type", f"Electrum has no {spec.type}; use {CHANNEL_TYPE}, or leave type out"
     if written.get("announce"):

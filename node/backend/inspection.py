@@ -48,9 +48,9 @@ def inspect(node: Node) -> Inspection:
         invoices=node.receiving.open_invoices,
         payments=node.sending.by_hash,
         peer_addresses=node.dialler.stored_addresses,
-        peer_policies=node.announcer.terms_by_channel,
-        own_policies=node.announcer.own_terms.histories,
-        fee_settings=node.announcer.own_terms.settings,
+        peer_policies=node.announcer.peer_policies,
+        own_policies=node.announcer.own_policies.histories,
+        fee_settings=node.announcer.own_policies.settings,
         unsent_graph_changes=node.graph_service.unsent,
         locked_utxos=() if builtin is None else builtin.locked_utxos,
     )

@@ -88,7 +88,7 @@ class ChannelListener:
     def phase_changed(self, record: ChannelRecord) -> None:
         self._events.emit("channel", record)
         if (fees := self._openings.take_fees(record)) is not None:
-            self._announcer.own_terms.set(record.channel.channel_id, fees)
+            self._announcer.own_policies.set(record.channel.channel_id, fees)
         self._announcer.phase_changed(record)
         self._uptime.phase_changed(record)
         if record.channel.phase is ChannelLifecycle.DATA_LOSS:

@@ -44,7 +44,7 @@ class MaintenanceSwitch:
 
     @property
     def is_on(self) -> bool:
-        return self._announcer.own_terms.setting(MAINTENANCE) != NOTHING
+        return self._announcer.own_policies.setting(MAINTENANCE) != NOTHING
 
     def resume(self) -> None:
         """Call it after the stored HTLCs are decided: only new ones are refused."""

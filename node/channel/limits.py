@@ -108,7 +108,7 @@ def _receivable_msat(ch: Channel) -> int:
 
 def check_offer(ch: Channel, htlc: Htlc, policy: ChannelAcceptanceLimits) -> CommitmentTotals:
     """The peer's next commitment with our HTLC added. Raises Refused if BOLT 2 forbids the HTLC."""
-    _check_terms(ch, htlc)
+    _check_amount_and_expiry(ch, htlc)
     if is_feerate_too_low(ch, policy):
         raise Refused("the channel's fee rate is too low: it could not be closed in time")
     remote_view = views.with_htlc(ch.remote_view, htlc, views.dust(ch, local=False), offered=True)
@@ -137,7 +137,7 @@ def check_offer(ch: Channel, htlc: Htlc, policy: ChannelAcceptanceLimits) -> Com
     return remote_view
 
 
-def _check_terms(ch: Channel, htlc: Htlc) -> None:
+def _check_amount_and_expiry(ch: Channel, htlc: Htlc) -> None:
     if htlc.amount_msat < max(1, ch.remote.htlc_minimum_msat):  # bolt2.update_add_htlc.our_amount
         raise Refused("below the least that the peer accepts")
     nearest, furthest = deadlines.MIN_OFFERED_BLOCKS, deadlines.MAX_EXPIRY_BLOCKS

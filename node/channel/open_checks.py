@@ -26,13 +26,13 @@ MAX_ACCEPTED_HTLCS = ANCHORS.max_accepted_htlcs  # the most of any format
 RESERVE_FLOOR_SAT = 1_000  # so that no peer's dust limit is above the reserve of a small channel
 
 
-def reserve_sat(terms: OpenContext, funding_sat: int, *dust_limits_sat: int) -> int:
+def reserve_sat(context: OpenContext, funding_sat: int, *dust_limits_sat: int) -> int:
     """The reserve that we require of the peer: a share of the capacity, at least either dust limit."""
-    if terms.params.reserve_sat is not None:
-        return max(terms.params.reserve_sat, terms.params.dust_limit_sat, *dust_limits_sat)
-    share_sat = funding_sat * terms.params.reserve_ppm // 1_000_000
+    if context.params.reserve_sat is not None:
+        return max(context.params.reserve_sat, context.params.dust_limit_sat, *dust_limits_sat)
+    share_sat = funding_sat * context.params.reserve_ppm // 1_000_000
     # bolt2.open_channel.our_reserve, bolt2.accept_channel.our_reserve
-    return max(share_sat, RESERVE_FLOOR_SAT, terms.params.dust_limit_sat, *dust_limits_sat)
+    return max(share_sat, RESERVE_FLOOR_SAT, context.params.dust_limit_sat, *dust_limits_sat)
 
 
 def choose_type(
@@ -67,15 +67,15 @@ def is_supported(channel_type: ChannelType, features: NegotiatedFeatures) -> boo
 
 
 def check_request(
-    request: OpenRequest, terms: OpenContext, channel_type: ChannelType, policy: ChannelAcceptanceLimits
+    request: OpenRequest, context: OpenContext, channel_type: ChannelType, policy: ChannelAcceptanceLimits
 ) -> None:
     """Raise Refused if our request cannot become a valid channel."""
-    if terms.features.dual_fund:
+    if context.features.dual_fund:
         raise Refused("with option_dual_fund negotiated, version 1 opens are not allowed")
     if not policy.min_funding_sat <= request.funding_sat <= policy.max_funding_sat:
         raise Refused("funding is outside of what we allow")
     # bolt2.open_channel.our_large
-    if request.funding_sat >= LARGE_FUNDING_SAT and not terms.features.large_channel:
+    if request.funding_sat >= LARGE_FUNDING_SAT and not context.features.large_channel:
         raise Refused("the peer does not support large channels")
     form = format_of(channel_type)
     feerate_per_kw = 0 if form.is_zero_fee else request.feerate_per_kw
@@ -88,42 +88,42 @@ def check_request(
             f"push_msat: at most {request.funding_sat * SAT * policy.max_push_ppm // 1_000_000}; "
             "pay the rest by keysend once the channel is ready: nobody but the peer can take that"
         )
-    if terms.params.commit_to_shutdown_script:
-        check_close_script(terms)
-    reserve = reserve_sat(terms, request.funding_sat)
+    if context.params.commit_to_shutdown_script:
+        check_close_script(context)
+    reserve = reserve_sat(context, request.funding_sat)
     if not _is_affordable(
         request.funding_sat, request.push_msat, feerate_per_kw, channel_type, (reserve, reserve)
     ):
         raise Refused("the funding would not pay the first commitment's fee above the reserve")
 
 
-def check_close_script(terms: OpenContext) -> None:
+def check_close_script(context: OpenContext) -> None:
     """Raise Refused if we cannot commit to our shutdown script."""
-    features = terms.features
+    features = context.features
     if not features.upfront_shutdown_script:
         raise Refused("close_address: the peer does not support upfront shutdown scripts; leave it out")
     # no OP_RETURN: the close may be negotiated on a connection without option_simple_close
-    if not is_standard_shutdown_script(terms.params.shutdown_script, features.shutdown_anysegwit, False):
+    if not is_standard_shutdown_script(context.params.shutdown_script, features.shutdown_anysegwit, False):
         raise Refused(
             "close_address: the peer would not accept this type of address; use a SegWit v0 address"
         )
 
 
-def check_open(message: OpenChannel, terms: OpenContext, policy: ChannelAcceptanceLimits) -> ChannelType:
+def check_open(message: OpenChannel, context: OpenContext, policy: ChannelAcceptanceLimits) -> ChannelType:
     """Validate open_channel and return its channel type. Raises PeerFault where BOLT 2 says to fail."""
-    if message.chain_hash != terms.params.chain_hash:  # bolt2.open_channel.chain
+    if message.chain_hash != context.params.chain_hash:  # bolt2.open_channel.chain
         raise PeerFault("unknown chain")
     if message.temporary_channel_id == bytes(32):
         raise PeerFault("temporary_channel_id is zero")  # in an error, that id means all channels
-    if terms.features.dual_fund:  # bolt2.open_channel.dual_funding
+    if context.features.dual_fund:  # bolt2.open_channel.dual_funding
         raise PeerFault("open_channel where option_dual_fund is negotiated")
-    channel_type = _opened_type(message, terms)
+    channel_type = _opened_type(message, context)
     if not policy.min_funding_sat <= message.funding_satoshis <= policy.max_funding_sat:
         raise PeerFault(
             f"funding_satoshis must be within {policy.min_funding_sat} and {policy.max_funding_sat}"
         )
     # bolt2.open_channel.large
-    if message.funding_satoshis >= LARGE_FUNDING_SAT and not terms.features.large_channel:
+    if message.funding_satoshis >= LARGE_FUNDING_SAT and not context.features.large_channel:
         raise PeerFault("large channels are not negotiated")
     if message.push_msat > message.funding_satoshis * SAT:  # bolt2.open_channel.push
         raise PeerFault("push_msat is above the funding")
@@ -135,18 +135,18 @@ def check_open(message: OpenChannel, terms: OpenContext, policy: ChannelAcceptan
         raise PeerFault("feerate_per_kw leaves too much of the channel to miners")
     _check_parameters(message, message.funding_satoshis, channel_type, policy)
     _check_points(message)
-    check_upfront_script(message.upfront_shutdown_script, terms.features)
+    check_upfront_script(message.upfront_shutdown_script, context.features)
     return channel_type
 
 
-def _opened_type(message: OpenChannel, terms: OpenContext) -> ChannelType:
+def _opened_type(message: OpenChannel, context: OpenContext) -> ChannelType:
     if message.channel_type is None:  # bolt2.open_channel.no_type
         raise PeerFault("open_channel without channel_type")
     channel_type = ChannelType.from_bytes(message.channel_type)
     # bolt2.open_channel.type
-    if channel_type is None or not is_supported(channel_type, terms.features):
+    if channel_type is None or not is_supported(channel_type, context.features):
         raise PeerFault("unsuitable channel_type")
-    if channel_type.zero_conf and not terms.allows_zero_conf:  # bolt2.open_channel.zeroconf
+    if channel_type.zero_conf and not context.allows_zero_conf:  # bolt2.open_channel.zeroconf
         raise PeerFault("unsuitable channel_type: zero-conf channels are accepted from listed peers only")
     if channel_type.scid_alias and message.channel_flags & 1:
         raise PeerFault("an announced channel with option_scid_alias in its type")
@@ -154,10 +154,12 @@ def _opened_type(message: OpenChannel, terms: OpenContext) -> ChannelType:
 
 
 def check_reserves(
-    message: OpenChannel, terms: OpenContext, channel_type: ChannelType, our_reserve_sat: int
+    message: OpenChannel, context: OpenContext, channel_type: ChannelType, our_reserve_sat: int
 ) -> None:
     """Raise PeerFault unless the opener can pay the first commitment and one side is above its reserve."""
-    if message.channel_reserve_satoshis < terms.params.dust_limit_sat:  # bolt2.accept_channel.our_dust_limit
+    if (
+        message.channel_reserve_satoshis < context.params.dust_limit_sat
+    ):  # bolt2.accept_channel.our_dust_limit
         raise PeerFault("channel_reserve_satoshis is below our dust limit")
     if not _is_affordable(
         message.funding_satoshis,

@@ -54,55 +54,59 @@ MIN_DEPTH = 1  # unless the channel is zero-conf
 
 
 def open_outgoing(
-    request: OpenRequest, terms: OpenContext, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+    request: OpenRequest, context: OpenContext, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel | None, Effects]:
     """Start opening a channel. If it is refused, there is no channel and the reply has the reason."""
     try:
         channel_type = open_checks.choose_type(
-            request, terms.features, allows_zero_conf=terms.allows_zero_conf
+            request, context.features, allows_zero_conf=context.allows_zero_conf
         )
-        open_checks.check_request(request, terms, channel_type, policy)
+        open_checks.check_request(request, context, channel_type, policy)
         form = format_of(channel_type)
         rate = capped(request.feerate_per_kw, policy, request.funding_sat, form=form)
         request = replace(request, feerate_per_kw=rate)
     except Refused as why:
         return None, (CommandReply(request.command_id, str(why)),)
     local = _our_party(
-        terms, keys, open_checks.reserve_sat(terms, request.funding_sat), request.funding_sat, channel_type
+        context,
+        keys,
+        open_checks.reserve_sat(context, request.funding_sat),
+        request.funding_sat,
+        channel_type,
     )
     ch = Channel(
         channel_id=request.temporary_channel_id,
         local_node_id=NodeId(secp.public_key(keys.node_secret)),
-        remote_node_id=terms.remote_node_id,
-        chain_hash=terms.params.chain_hash,
+        remote_node_id=context.remote_node_id,
+        chain_hash=context.params.chain_hash,
         is_opener=True,
         announce=request.announce,
         type=channel_type,
         phase=ChannelLifecycle.ACCEPT_CHANNEL,
         link=PeerConnectivity.ONLINE,
-        features=terms.features,
+        features=context.features,
         local=local,
         remote=PartyParams(),
         funding_sat=request.funding_sat,
         minimum_depth=0,
-        alias=terms.alias,
-        shutdown_script=terms.params.shutdown_script,
+        alias=context.alias,
+        shutdown_script=context.params.shutdown_script,
         opening=OpeningParams(
             request.push_msat,
             request.feerate_per_kw,
             request.command_id,
             request.max_to_self_delay,
-            allows_zero_conf=channel_type.zero_conf or _may_skip_depth(terms),
+            allows_zero_conf=channel_type.zero_conf or _may_skip_depth(context),
         ),
-        height=terms.height,
+        height=context.height,
         memo=request.memo,
     )
     return ch, (SendMessage(open_message(ch, request, keys)),)
 
 
-def _may_skip_depth(terms: OpenContext) -> bool:
+def _may_skip_depth(context: OpenContext) -> bool:
     """Whether it may be zero-conf without option_zeroconf in its type, as with LDK. That needs an alias."""
-    return terms.allows_zero_conf and terms.features.scid_alias
+    return context.allows_zero_conf and context.features.scid_alias
 
 
 def open_message(ch: Channel, request: OpenRequest, keys: ChannelKeys) -> bolt2.OpenChannel:
@@ -133,17 +137,17 @@ def open_message(ch: Channel, request: OpenRequest, keys: ChannelKeys) -> bolt2.
 
 
 def open_incoming(
-    message: bolt2.OpenChannel, terms: OpenContext, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+    message: bolt2.OpenChannel, context: OpenContext, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel | None, Effects]:
     """Accept a peer's open_channel. If it is refused, there is no channel and the effects have the error.
 
     The caller has already checked the limits on pending channels.
     """
     try:
-        channel_type = open_checks.check_open(message, terms, policy)
-        reserve_sat = open_checks.reserve_sat(terms, message.funding_satoshis, message.dust_limit_satoshis)
-        open_checks.check_reserves(message, terms, channel_type, reserve_sat)
-        ch = _incoming_channel(message, terms, keys, channel_type, reserve_sat)
+        channel_type = open_checks.check_open(message, context, policy)
+        reserve_sat = open_checks.reserve_sat(context, message.funding_satoshis, message.dust_limit_satoshis)
+        open_checks.check_reserves(message, context, channel_type, reserve_sat)
+        ch = _incoming_channel(message, context, keys, channel_type, reserve_sat)
         open_checks.check_own_points(ch.local, message)
     except PeerFault as fault:
         return None, (SendMessage(unknown_channel_error(message.temporary_channel_id, str(fault))),)
@@ -152,32 +156,32 @@ def open_incoming(
 
 def _incoming_channel(
     message: bolt2.OpenChannel,
-    terms: OpenContext,
+    context: OpenContext,
     keys: ChannelKeys,
     channel_type: ChannelType,
     reserve_sat: int,
 ) -> Channel:
-    is_zero_conf = channel_type.zero_conf or _may_skip_depth(terms)  # bolt2.accept_channel.our_zeroconf
+    is_zero_conf = channel_type.zero_conf or _may_skip_depth(context)  # bolt2.accept_channel.our_zeroconf
     return Channel(
         channel_id=message.temporary_channel_id,
         local_node_id=NodeId(secp.public_key(keys.node_secret)),
-        remote_node_id=terms.remote_node_id,
+        remote_node_id=context.remote_node_id,
         chain_hash=message.chain_hash,
         is_opener=False,
         announce=bool(message.channel_flags & 1),  # bolt2.open_channel.flags
         type=channel_type,
         phase=ChannelLifecycle.FUNDING_CREATED,
         link=PeerConnectivity.ONLINE,
-        features=terms.features,
-        local=_our_party(terms, keys, reserve_sat, message.funding_satoshis, channel_type),
+        features=context.features,
+        local=_our_party(context, keys, reserve_sat, message.funding_satoshis, channel_type),
         remote=open_checks.remote_parameters(message),
         funding_sat=message.funding_satoshis,
-        minimum_depth=0 if is_zero_conf else max(MIN_DEPTH, terms.params.minimum_depth),
-        alias=terms.alias,
-        shutdown_script=terms.params.shutdown_script,
+        minimum_depth=0 if is_zero_conf else max(MIN_DEPTH, context.params.minimum_depth),
+        alias=context.alias,
+        shutdown_script=context.params.shutdown_script,
         opening=OpeningParams(message.push_msat, message.feerate_per_kw),
         revocations=Revocations(message.first_per_commitment_point),
-        height=terms.height,
+        height=context.height,
     )
 
 
@@ -203,12 +207,12 @@ def accept_message(ch: Channel, keys: ChannelKeys) -> bolt2.AcceptChannel:
 
 
 def _our_party(
-    terms: OpenContext, keys: ChannelKeys, reserve_sat: int, funding_sat: int, channel_type: ChannelType
+    context: OpenContext, keys: ChannelKeys, reserve_sat: int, funding_sat: int, channel_type: ChannelType
 ) -> PartyParams:
-    params = terms.params
-    commits = params.commit_to_shutdown_script and terms.features.upfront_shutdown_script
+    params = context.params
+    commits = params.commit_to_shutdown_script and context.features.upfront_shutdown_script
     in_flight_msat = params.max_htlc_value_in_flight_msat
-    if not terms.features.splice:  # the limit is for good, and a splice may raise the capacity
+    if not context.features.splice:  # the limit is for good, and a splice may raise the capacity
         in_flight_msat = min(in_flight_msat, funding_sat * SAT)
     return PartyParams(
         dust_limit_sat=params.dust_limit_sat,

@@ -30,7 +30,7 @@ UNREVOKED = (
 # ... and of its next commitment, counting only the HTLCs that the holder has acknowledged
 ACKNOWLEDGED = (range(UpdateState.ADD_REVOKED, UpdateState.REMOVE_REVOKED), NEXT[1])
 
-MAX_KNOWN_TERMS = 4_096  # dust limits and fee rates of busy channels
+MAX_CACHED_THRESHOLDS = 4_096  # dust limits and fee rates of busy channels
 _COMMITTED = UpdateState.COMMITTED  # in Python 3.11 naming a member costs as much as a call
 
 
@@ -58,7 +58,7 @@ def dust(ch: Channel, *, local: bool, feerate_per_kw: int | None = None) -> Trim
     return _dust((ch.local if local else ch.remote).dust_limit_sat, ch.form, rate, local)
 
 
-@lru_cache(maxsize=MAX_KNOWN_TERMS)
+@lru_cache(maxsize=MAX_CACHED_THRESHOLDS)
 def _dust(limit_sat: int, form: CommitmentFormat, rate: int, local: bool) -> TrimThresholds:
     raised = dust_feerate_per_kw(rate)
     # what we offer is offered by the holder on our commitment, and to the holder on theirs

@@ -272,15 +272,15 @@ def _print(node: CommandClient, seen: Policies) -> None:
 
 def _rows(seen: Policies, ours: dict[str, str], aliases: Aliases) -> Iterator[tuple[str, ...]]:
     if default := seen.get("default"):
-        yield DEFAULT, "", "", *_terms(default, default["from"])
+        yield DEFAULT, "", "", *_policy_cells(default, default["from"])
     for peer in seen.get("peers", ()):
-        yield "all with", aliases.node(peer["node_id"]), "", *_terms(peer, {})
+        yield "all with", aliases.node(peer["node_id"]), "", *_policy_cells(peer, {})
     for each in seen["channels"]:
         local = ours.get(each["channel_id"], "-")
-        yield channel_name(each), aliases.node(each["node_id"]), local, *_terms(each, each["from"])
+        yield channel_name(each), aliases.node(each["node_id"]), local, *_policy_cells(each, each["from"])
 
 
-def _terms(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: ValueSources) -> Iterable[str]:
+def _policy_cells(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: ValueSources) -> Iterable[str]:
     """A policy's table cells, in satoshis, with "-" for an unset value."""
     off_msat: int = each.get("inbound_discount_base_msat", 0)
     off_ppm: int = each.get("inbound_discount_ppm", 0)

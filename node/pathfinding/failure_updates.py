@@ -52,7 +52,7 @@ class FailureUpdates:
             if channel is not None and is_current and self._is_news(key, raw, channel.node_id(key[1])):
                 self._topology.update(raw)
 
-    def terms(
+    def policy(
         self, short_channel_id: int, node_id: bytes, target: bytes
     ) -> gossip.ChannelUpdateFields | None:
         """The node's policy for its channel to the other, which may be known only from a route hint."""

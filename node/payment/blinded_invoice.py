@@ -13,7 +13,7 @@ from node.crypto.hashes import hmac_sha256, sha256
 from node.payment.blinded_htlc import payment_secret
 from node.payment.blinded_path import aggregate, make_path
 from node.payment.invoice_fields import Bolt11RouteHintHop
-from node.payment.receive import InvoiceTerms
+from node.payment.receive import InvoiceParams
 from node.wire.blinding import BlindedPath, BlindedPayInfo, EncryptedData, PaymentConstraints, PaymentRelay
 
 MAX_ORIGIN_BYTES = 300  # with it, a path takes about 750 of an onion's 1,300 bytes
@@ -44,8 +44,8 @@ class StatelessInvoice(Struct, frozen=True):
             _HEAD.pack(_VERSION, self.nonce, self.amount_msat, self.created_at_s, self.expiry_s) + self.origin
         )
 
-    def promise(self, key: bytes) -> InvoiceTerms:
-        return InvoiceTerms(
+    def promise(self, key: bytes) -> InvoiceParams:
+        return InvoiceParams(
             preimage=preimage(key, self.path_id),
             payment_secret=payment_secret(self.path_id),
             amount_msat=self.amount_msat,

@@ -37,7 +37,7 @@ class IncomingPhase(Enum):
     CANCELLED = "cancelled"  # for ever
 
 
-class InvoiceTerms(Struct, frozen=True, kw_only=True):
+class InvoiceParams(Struct, frozen=True, kw_only=True):
     """The conditions of an invoice of ours, and its preimage. A hold invoice may lack the preimage."""
 
     preimage: bytes | None
@@ -63,7 +63,7 @@ class IncomingPayment(Struct, frozen=True, kw_only=True):
     """The state of one payment hash. `preimage` is set, permanently, once it is claimed."""
 
     payment_hash: bytes
-    promise: InvoiceTerms | None = None
+    promise: InvoiceParams | None = None
     parts: tuple[IncomingPart, ...] = ()
     total_msat: int = 0
     deadline_s: float | None = None  # when an incomplete set is failed (MPP timeout)
@@ -163,12 +163,12 @@ Effects = tuple[Effect, ...]
 Step = tuple[IncomingPayment, Effects]
 
 
-def invoice_terms(invoice: Bolt11Invoice, preimage: bytes | None, *, hold: bool = False) -> InvoiceTerms:
+def invoice_params(invoice: Bolt11Invoice, preimage: bytes | None, *, hold: bool = False) -> InvoiceParams:
     """The terms of an invoice of ours. Without a preimage it must be a hold invoice."""
     assert preimage is not None or hold, "only what is held can do without"
     # bolt11.fields.hash
     assert preimage is None or sha256(preimage) == invoice.payment_hash, "the invoice sells this preimage"
-    return InvoiceTerms(
+    return InvoiceParams(
         preimage=preimage,
         payment_secret=invoice.payment_secret,
         amount_msat=invoice.amount_msat,
@@ -218,7 +218,7 @@ def _receive(payment: IncomingPayment, event: PartArrived) -> Step:
     return _join(payment, payment.promise, event)
 
 
-def _matches_invoice(promise: InvoiceTerms, event: PartArrived) -> bool:
+def _matches_invoice(promise: InvoiceParams, event: PartArrived) -> bool:
     """Whether an HTLC matches the invoice. Every mismatch gets the same failure (BOLT 4, final node)."""
     data = event.payload.payment_data
     if data is None or data.payment_secret != promise.payment_secret:  # bolt4.final.secret, bolt4.set.secret
@@ -234,7 +234,7 @@ def _matches_invoice(promise: InvoiceTerms, event: PartArrived) -> bool:
     )
 
 
-def _join(payment: IncomingPayment, promise: InvoiceTerms, event: PartArrived) -> Step:
+def _join(payment: IncomingPayment, promise: InvoiceParams, event: PartArrived) -> Step:
     data = event.payload.payment_data
     assert data is not None
     if len(payment.parts) >= MAX_PARTS:

@@ -97,11 +97,11 @@ class PolicyHistory(Struct, frozen=True):
     now: ChannelRoutingPolicy
     former: tuple[PreviousPolicy, ...] = ()  # the newest last
 
-    def change(self, terms: ChannelRoutingPolicy, now_s: float) -> "PolicyHistory":
-        if terms == self.now:
+    def change(self, policy: ChannelRoutingPolicy, now_s: float) -> "PolicyHistory":
+        if policy == self.now:
             return self
         recent = [each for each in self.former if _is_recent(each, now_s)]
-        return PolicyHistory(terms, (*recent, PreviousPolicy(self.now, now_s))[-MAX_PREVIOUS_POLICIES:])
+        return PolicyHistory(policy, (*recent, PreviousPolicy(self.now, now_s))[-MAX_PREVIOUS_POLICIES:])
 
     def honoured(self, now_s: float) -> tuple[ChannelRoutingPolicy, ...]:
         """The policies that a forward may satisfy, the current one first."""
@@ -120,7 +120,7 @@ def _is_recent(former: PreviousPolicy, now_s: float) -> bool:
 
 def least_delta(honoured: Sequence[ChannelRoutingPolicy]) -> int:
     """The smallest CLTV delta that we accept, never below the safe minimum."""
-    return max(MIN_DELTA_BLOCKS, min(terms.cltv_delta for terms in honoured))
+    return max(MIN_DELTA_BLOCKS, min(policy.cltv_delta for policy in honoured))
 
 
 def resolve(settings: Sequence[PolicyOverride]) -> ChannelRoutingPolicy:

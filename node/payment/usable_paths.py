@@ -28,7 +28,7 @@ def with_usable_paths(payment: OutgoingPayment, node_secret: bytes, names: ScidR
     for number, given in enumerate(payment.blinded_paths[:MAX_PATHS], 1):
         try:
             path = _entered(payment, given, node_secret, names)
-            _check_terms(payment, path)
+            _check_pay_info(payment, path)
         except Refused as error:
             reasons.append(f"path {number}: {error}")
         else:
@@ -57,7 +57,7 @@ def _entered(
     return BlindedPaymentPath(path, info)
 
 
-def _check_terms(payment: OutgoingPayment, found: BlindedPaymentPath) -> None:
+def _check_pay_info(payment: OutgoingPayment, found: BlindedPaymentPath) -> None:
     info, amount_msat = found.info, payment.amount_msat
     if unknown := Features.from_bytes(info.features).unknown_even(Features()):
         raise Refused(f"it requires feature {unknown[0]}, which this node does not know")

@@ -171,8 +171,8 @@ class Lookout:
             except MalformedMessage as error:
                 errors.append(str(error))
             else:
-                terms = made.to_local_index, made.tx, made.sat, made.fee_sat, is_public, match.height
-                self.penalties.add(Penalty(txid, *terms))
+                penalty_fields = made.to_local_index, made.tx, made.sat, made.fee_sat, is_public, match.height
+                self.penalties.add(Penalty(txid, *penalty_fields))
         if errors and not after:
             log.warning("tower_kit_invalid", breach=txid[::-1], error=errors[0])
         return states[-1].id if len(states) == STATES_AT_ONCE else None

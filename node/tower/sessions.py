@@ -74,10 +74,10 @@ class TowerSessions:
             return wtwire.CreateSessionReply(ReplyCode.ALREADY_EXISTS, known.applied)
         if code := _objection(request):
             return wtwire.CreateSessionReply(code)
-        terms = request.blob_type, request.feerate_per_kw, request.max_updates
-        if known is not None and terms == (known.blob_type, known.feerate_per_kw, known.max_updates):
+        session_params = request.blob_type, request.feerate_per_kw, request.max_updates
+        if known is not None and session_params == (known.blob_type, known.feerate_per_kw, known.max_updates):
             return wtwire.CreateSessionReply(ReplyCode.OK)
-        session = TowerSession(0, key[0], is_public, source_of(host) if is_public else "", *terms, 0)
+        session = TowerSession(0, key[0], is_public, source_of(host) if is_public else "", *session_params, 0)
         self._count(session, 1)  # before the write, during which others ask
         try:
             if limit := self._exceeded(session):

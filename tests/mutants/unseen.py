@@ -42,7 +42,7 @@ UNSEEN = (
     Bug(
         "a JIT channel stays disabled after its fee is paid",
         "backend/lsp/jit.py",
-        "        own_terms.set(channel_id, replace(own_terms.setting(channel_id), disabled=None))\n",
+        "        own_policies.set(channel_id, replace(own_policies.setting(channel_id), disabled=None))\n",
         "",
     ),
     Bug(

@@ -9,7 +9,7 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.dual import opening
 from node.channel.dual.attempts import ask_wallet
-from node.channel.dual.model import FundingTerms
+from node.channel.dual.model import FundingParams
 from node.channel.model import ChannelLifecycle, decode, encode
 from node.channel.opening import output_script
 from node.channel.parameters import (
@@ -115,7 +115,7 @@ class DualPair:
     ):
         self.a = Side(b"alice", 5_000_000, to_self_delay=100)
         self.b = Side(b"bob", b_utxo_sat, dust_limit_sat=546, minimum_depth=2)
-        self.b_terms = FundingTerms(amount_sat=b_sat, max_fee_sat=5_000, may_sign_first=may_sign_first)
+        self.b_terms = FundingParams(amount_sat=b_sat, max_fee_sat=5_000, may_sign_first=may_sign_first)
         self.is_trusted = is_trusted
         self.tamper = self.tamper_a = lambda message: message
         wanted = {
@@ -127,7 +127,7 @@ class DualPair:
         request = OpenRequest(
             **wanted | {"announce": False, "type": ChannelType(True, scid_alias=True)} | request
         )
-        terms = FundingTerms(amount_sat=request.funding_sat, max_fee_sat=50_000, min_depth=3)
+        terms = FundingParams(amount_sat=request.funding_sat, max_fee_sat=50_000, min_depth=3)
         self.a.take(
             *opening.open_outgoing(request, self.a.context(self.b), terms, 1_000, self.a.keys, POLICY)
         )

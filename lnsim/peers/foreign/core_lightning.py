@@ -185,8 +185,8 @@ class CoreLightningDriver(NodeDriver):
         return str(made["bolt12"])
 
     async def pay_offer(self, offer: str, amount_msat: int) -> SettledPayment:
-        terms = {"retry_for": PAYMENT_S, "maxfee": MAX_FEE_MSAT}
-        return await self._paid("xpay", invstring=offer, amount_msat=amount_msat, **terms)
+        options = {"retry_for": PAYMENT_S, "maxfee": MAX_FEE_MSAT}
+        return await self._paid("xpay", invstring=offer, amount_msat=amount_msat, **options)
 
     async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
         return await self._paid("xkeysend", destination=node_id, amount_msat=amount_msat, retry_for=PAYMENT_S)

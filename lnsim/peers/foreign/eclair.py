@@ -204,8 +204,8 @@ class EclairDriver(BitcoindWalletDriver):
 
     async def set_fees(self, base_msat: int, ppm: int) -> None:
         peers = {found.node_id for found in await self.channels()}
-        terms = {"feeBaseMsat": base_msat, "feeProportionalMillionths": ppm}
-        await self.call("updaterelayfee", nodeIds=",".join(peers), **terms)
+        options = {"feeBaseMsat": base_msat, "feeProportionalMillionths": ppm}
+        await self.call("updaterelayfee", nodeIds=",".join(peers), **options)
 
     async def graph_ppms(self) -> set[int]:
         return {update["feeProportionalMillionths"] for update in await self.call("allupdates")}

@@ -156,8 +156,10 @@ class Lnd(NodeDriver):
     async def blinded_invoice(self, amount_msat: int, real_hops: int = 1) -> str:
         """An invoice with blinded paths (bLIP 39) that have `real_hops` nodes before this one."""
         paths = {"min_num_real_hops": real_hops, "num_hops": real_hops + 1}
-        terms = {"is_blinded": True, "blinded_path_config": paths}
-        return str((await self.post("/v1/invoices", value_msat=str(amount_msat), **terms))["payment_request"])
+        options = {"is_blinded": True, "blinded_path_config": paths}
+        return str(
+            (await self.post("/v1/invoices", value_msat=str(amount_msat), **options))["payment_request"]
+        )
 
     async def pay(self, bolt11: str, max_parts: int = 16) -> SettledPayment:
         return await self._send(payment_request=bolt11, max_parts=max_parts)
@@ -193,7 +195,7 @@ class Lnd(NodeDriver):
 
     async def _send(self, **order: object) -> SettledPayment:
         """Retry while no HTLC is sent: a channel counts as active before LND finds routes through it."""
-        terms = {
+        options = {
             "timeout_seconds": PAYMENT_S,
             "fee_limit_msat": str(MAX_FEE_MSAT),
             "no_inflight_updates": True,
@@ -201,7 +203,7 @@ class Lnd(NodeDriver):
         end: Json = {}
 
         async def ended() -> bool:
-            lines = await self._call("POST", "/v2/router/send", json={**order, **terms})
+            lines = await self._call("POST", "/v2/router/send", json={**order, **options})
             end.update(lines[-1]["result"])
             return end["status"] == "SUCCEEDED" or bool(end["htlcs"])
 
@@ -221,8 +223,8 @@ class Lnd(NodeDriver):
         return [_sent(found) for found in payments]
 
     async def set_fees(self, base_msat: int, ppm: int) -> None:
-        terms = {"base_fee_msat": str(base_msat), "fee_rate_ppm": ppm, "time_lock_delta": 80}
-        answer = await self.post("/v1/chanpolicy", **{"global": True}, **terms)
+        options = {"base_fee_msat": str(base_msat), "fee_rate_ppm": ppm, "time_lock_delta": 80}
+        answer = await self.post("/v1/chanpolicy", **{"global": True}, **options)
         if answer["failed_updates"]:
             raise CallFailed(f"{self.name}: fees: {answer['failed_updates']}")
 

@@ -45,7 +45,7 @@ class FakeChannel:
         self.is_funded = self.is_refused = False
         self._runtime = runtime
         self._keys = channel_keys(runtime.entropy(SECRET_SIZE), 0, runtime.entropy(SECRET_SIZE))
-        terms = OpenContext(
+        context = OpenContext(
             remote_node_id=NodeId(place.hub_id),
             params=LocalParams(chain_hash=place.chain_hash, shutdown_script=SCRIPT),
             features=negotiated(FEATURES, FEATURES),
@@ -59,7 +59,7 @@ class FakeChannel:
             feerate_per_kw=FEERATE_PER_KW,
             announce=False,
         )
-        channel, self._first = open_outgoing(request, terms, self._keys, ChannelAcceptanceLimits())
+        channel, self._first = open_outgoing(request, context, self._keys, ChannelAcceptanceLimits())
         assert channel is not None, self._first
         self._channel = channel
 

@@ -38,15 +38,15 @@ FEE_RESERVE = 2  # times the fee rate: what BOLT 2 has an opener keep
 class LeanHtlc:
     """Its state is given by the lists and commitments that hold it."""
 
-    __slots__ = ("amount_msat", "id", "is_offered", "is_paid", "payment_hash", "terms")
+    __slots__ = ("amount_msat", "htlc_output", "id", "is_offered", "is_paid", "payment_hash")
 
-    def __init__(self, number: int, terms: HtlcOutput) -> None:
-        """`terms`: the HTLC as it is in our own commitment."""
+    def __init__(self, number: int, htlc_output: HtlcOutput) -> None:
+        """`htlc_output`: the HTLC as it is in our own commitment."""
         self.id = number
-        self.is_offered = terms.offered
-        self.amount_msat = terms.amount_msat
-        self.payment_hash = terms.payment_hash
-        self.terms = terms
+        self.is_offered = htlc_output.offered
+        self.amount_msat = htlc_output.amount_msat
+        self.payment_hash = htlc_output.payment_hash
+        self.htlc_output = htlc_output
         self.is_paid = False
 
 
@@ -173,8 +173,8 @@ class LeanChannel:
         """Add an HTLC as soon as the peer has a slot for it, or return why it cannot be added."""
         if self._theirs.local_msat - self._waiting_msat - event.amount_msat < self._least_msat:
             return "not enough balance above reserve and fees"
-        terms = HtlcOutput(True, event.amount_msat, event.payment_hash, event.cltv_expiry)
-        htlc = self._offered[self._next_id] = LeanHtlc(self._next_id, terms)
+        htlc_output = HtlcOutput(True, event.amount_msat, event.payment_hash, event.cltv_expiry)
+        htlc = self._offered[self._next_id] = LeanHtlc(self._next_id, htlc_output)
         self._next_id += 1
         self._waiting.append((htlc, event))
         self._waiting_msat += event.amount_msat
@@ -244,8 +244,8 @@ class LeanChannel:
                 pass
 
     def _receive_add(self, message: bolt2.UpdateAddHtlc) -> None:
-        terms = HtlcOutput(False, message.amount_msat, message.payment_hash, message.cltv_expiry)
-        htlc = LeanHtlc(message.id, terms)
+        htlc_output = HtlcOutput(False, message.amount_msat, message.payment_hash, message.cltv_expiry)
+        htlc = LeanHtlc(message.id, htlc_output)
         self._next_received_id = message.id + 1
         self._arrived[htlc] = message
         self._ours.enter(htlc)
@@ -312,7 +312,7 @@ class LeanChannel:
 
     def _build(self, number: int, point: bytes, *, local: bool) -> CommitmentTransaction:
         side = self._ours if local else self._theirs
-        own = [htlc.terms for htlc in side.htlcs]
+        own = [htlc.htlc_output for htlc in side.htlcs]
         return build_commitment(
             self._sides[0 if local else 1],
             commitments.points(self._channel, point, local=local, has_htlcs=bool(own)),
@@ -320,7 +320,7 @@ class LeanChannel:
             self._feerate,
             side.local_msat if local else side.remote_msat,
             side.remote_msat if local else side.local_msat,
-            own if local else [replace(terms, offered=not terms.offered) for terms in own],
+            own if local else [replace(htlc_output, offered=not htlc_output.offered) for htlc_output in own],
         )
 
     def _say(self, message: Message) -> None:

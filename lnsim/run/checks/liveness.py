@@ -127,13 +127,13 @@ async def _public(
     )
     for channel in sorted(public, key=lambda each: int(each["depth"]))[:MAX_PUBLIC]:
         for name in (HUB, *peers[:MAX_OBSERVERS]):
-            terms: list[GraphPolicy | None] = [None]
+            policies: list[GraphPolicy | None] = [None]
             with suppress(CallFailed):
                 known = await calls(ledger.nodes[name]).graphchannel(
                     short_channel_id=channel["short_channel_id"] or ""
                 )
-                terms = known["terms"]
-            if None in terms:
+                policies = known["terms"]
+            if None in policies:
                 yield UnfinishedOperation(
                     channel["channel_id"],
                     f"{name} cannot route over public channel {channel['channel_id'][:8]}",

@@ -84,7 +84,7 @@ class WorldCluster:
         self._config = config
         self._database = self._share() if spec.standby else None
         self._store: WorldStore | None = None  # without a standby: that of the latest instance
-        self._terms = 0
+        self._leaderships = 0
         self._doomed_lives = 0
         self._started: Backend | None = None  # the last whose start succeeded
         self._accepts_older = False  # until a start has succeeded with it
@@ -174,7 +174,7 @@ class WorldCluster:
         if self._database is not None:
             return _StandbyProgram(runtime, self._database, self._config.lease_s, self._take_over)
         store = self._store = self._world.store(runtime.process, self._config.directory / DATABASE)
-        if not self._terms:
+        if not self._leaderships:
             self._ground.plant(store)
         store.is_away, store.check_disk = self._is_database_away, self.machine.check_disk
         self._world.network.taps[_link(runtime.process.name), 0] = self.neighbour.link
@@ -196,8 +196,8 @@ class WorldCluster:
     def _lead(self, runtime: WorldRuntime, store: Store, config: BackendConfig) -> WorldProgram:
         # Each epoch raises the base fee a little, so that every restart causes a channel_update that peers
         # must get.
-        more_msat = 0 if "base_msat" in self._spec.backend.get("fees", ()) else self._terms
-        self._terms += 1
+        more_msat = 0 if "base_msat" in self._spec.backend.get("fees", ()) else self._leaderships
+        self._leaderships += 1
         fees = replace(config.fees, base_msat=config.fees.base_msat + more_msat)
         config = replace(config, fees=fees, link=f"unix:{_link(runtime.process.name)}")
         client, hints = self._ground.chain.client(config.bitcoind.wallet, runtime, config)

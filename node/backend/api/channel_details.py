@@ -146,7 +146,7 @@ def _htlc(htlc: Htlc, key: HtlcKey, node: Node, *, is_in_both: bool) -> Commitme
 
 def _policies(record: ChannelRecord, node: Node) -> ChannelPolicies:
     """Both routing policies; the peer's only as it told us directly, which it does while the channel is unannounced."""
-    ours, theirs = node.announcer.own_terms.of(record), node.announcer.peer_policy(record)
+    ours, theirs = node.announcer.own_policies.of(record), node.announcer.peer_policy(record)
     least_msat, most_msat = amounts_msat(record, ours)
     local: LocalPolicy = {
         **policy_fields(ours),

@@ -32,7 +32,7 @@ async def overrides_for(node: Node, peer: NodeId, options: ChannelOptions | None
 def _routing_policy(node: Node, peer: NodeId, options: ChannelOptions) -> PolicyOverride:
     least_msat, most_msat = options.min_forward_msat, options.max_forward_msat
     if least_msat is None and options.lnd_defaults:
-        inherited = map(node.announcer.own_terms.setting, (peer, None))
+        inherited = map(node.announcer.own_policies.setting, (peer, None))
         if all(setting.htlc_minimum_msat is None for setting in inherited):
             least_msat = LND_MIN_FORWARD_MSAT
     if most_msat is not None and most_msat < (least_msat or 0):

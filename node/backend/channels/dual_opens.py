@@ -3,7 +3,7 @@
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.wait_table import DUAL_FUNDING_S, HOUR_S, STORED_DUAL_FUNDING_S
 from node.channel import events as ev
-from node.channel.dual.model import FundingTerms
+from node.channel.dual.model import FundingParams
 from node.channel.model import ENDED
 from node.runtime.config.dual_funding import DualFundingConfig
 from node.runtime.runtime import Runtime
@@ -14,7 +14,7 @@ MIN_CONTRIBUTION_SAT = 10_000  # less is not worth an input
 SIGN_EARLY_S = 5.0
 COOLDOWN_S = HOUR_S
 MAX_COOLING = 1_000  # unlisted peers in their cooldown; while it is full, no other gets a contribution
-NOTHING = FundingTerms()
+NOTHING = FundingParams()
 
 
 class DualFundedOpens:
@@ -34,7 +34,9 @@ class DualFundedOpens:
     def add(self, record: ChannelRecord) -> None:
         self._records()[record] = 0, 0.0
 
-    def terms(self, node_id: NodeId, offer: bolt2.OpenChannel2, estimate_per_kw: int) -> FundingTerms:
+    def funding_params(
+        self, node_id: NodeId, offer: bolt2.OpenChannel2, estimate_per_kw: int
+    ) -> FundingParams:
         """What we contribute to this open. The wallet may still decline."""
         config, now_s = self.config, self._runtime.monotonic()
         amount_sat = min(config.max_sat, offer.funding_satoshis * config.match_percent // 100)
@@ -50,7 +52,7 @@ class DualFundedOpens:
             if not config.anyone or node_id in self._cooling or len(self._cooling) >= MAX_COOLING:
                 return NOTHING
             self._cooling[node_id] = now_s + COOLDOWN_S
-        return FundingTerms(amount_sat=amount_sat, max_fee_sat=config.max_fee_sat, may_sign_first=is_listed)
+        return FundingParams(amount_sat=amount_sat, max_fee_sat=config.max_fee_sat, may_sign_first=is_listed)
 
     def _contributing(self) -> int:
         channels = (record.channel for record in self._records())

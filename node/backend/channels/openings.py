@@ -18,7 +18,7 @@ from node.channel import events as ev
 from node.channel import size_scaling
 from node.channel.admission import AdmissionRules
 from node.channel.dual import opening as dual_opening
-from node.channel.dual.model import FundingTerms
+from node.channel.dual.model import FundingParams
 from node.channel.failing import unknown_channel_error
 from node.channel.model import OPENING, Channel, ChannelLifecycle
 from node.channel.open_checks import check_close_script
@@ -169,8 +169,8 @@ class ChannelOpener:
         """The channel that `accept` would make for a trusted peer. Changes nothing; raises Refused."""
         self.check_incoming(session, message)
         _, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
-        context = replace(self._terms(session, message.funding_satoshis), allows_zero_conf=True)
-        return _incoming(message, context, FundingTerms(), keys, self._channels.policy)[0]
+        context = replace(self._open_context(session, message.funding_satoshis), allows_zero_conf=True)
+        return _incoming(message, context, FundingParams(), keys, self._channels.policy)[0]
 
     def check_overrides(self, session: Session, offered: Channel, overrides: ChannelOverrides) -> None:
         """Raise Invalid for a value that this channel, from `preview`, cannot have."""
@@ -203,9 +203,9 @@ class ChannelOpener:
         )
         if overrides.max_to_self_delay is not None:
             policy = replace(policy, max_to_self_delay=overrides.max_to_self_delay)
-        contribution = FundingTerms()
+        contribution = FundingParams()
         if isinstance(message, bolt2.OpenChannel2):
-            contribution = self.dual.terms(session.node_id, message, self._chain.feerate_per_kw)
+            contribution = self.dual.funding_params(session.node_id, message, self._chain.feerate_per_kw)
             context = self._incoming_context(
                 session, message.funding_satoshis + contribution.amount_sat, overrides
             )
@@ -228,7 +228,7 @@ class ChannelOpener:
     def _incoming_context(
         self, session: Session, capacity_sat: int, overrides: ChannelOverrides
     ) -> OpenContext:
-        context = self._terms(session, capacity_sat)
+        context = self._open_context(session, capacity_sat)
         is_trusted = overrides.allows_zero_conf or (
             context.allows_zero_conf and overrides.minimum_depth is None
         )
@@ -296,21 +296,21 @@ class ChannelOpener:
             memo=choices.memo,
             zero_conf=choices.zero_conf,
         )
-        terms = self._terms(session, funding_sat)
-        terms = replace(
-            terms,
-            params=choices.applied(terms.params, funding_sat),
-            alias=choices.alias or terms.alias,
-            allows_zero_conf=choices.allows_zero_conf or terms.allows_zero_conf,
+        context = self._open_context(session, funding_sat)
+        context = replace(
+            context,
+            params=choices.applied(context.params, funding_sat),
+            alias=choices.alias or context.alias,
+            allows_zero_conf=choices.allows_zero_conf or context.allows_zero_conf,
         )
         if not batch.is_timed:  # it waits for an external wallet
             if choices.zero_conf:
                 raise Refused(
                     "zero_conf: an external wallet could replace the funding; use the node's wallet"
                 )
-            terms = replace(terms, allows_zero_conf=False)
+            context = replace(context, allows_zero_conf=False)
         key_index, keys = self._channels.new_keys(self._runtime.entropy(8), session.node_id)
-        channel, effects = self._outgoing(request, terms, keys, batch)
+        channel, effects = self._outgoing(request, context, keys, batch)
         if channel is None:
             refusals = [
                 effect.error for effect in effects if isinstance(effect, fx.CommandReply) and effect.error
@@ -342,7 +342,7 @@ class ChannelOpener:
             raise Refused(DUAL_FUNDED_RESERVE)
         may_be_zero_conf = request.zero_conf or context.allows_zero_conf  # see `_safe`
         most_sat = request.funding_sat // MAX_FEE_SHARE
-        terms = FundingTerms(
+        funding_params = FundingParams(
             amount_sat=request.funding_sat,
             max_fee_sat=most_sat if options.max_fee_sat is None else min(most_sat, options.max_fee_sat),
             min_depth=self._minimum_depth,
@@ -354,7 +354,7 @@ class ChannelOpener:
             raise Refused(
                 f"feerate_per_kw: peers refuse a dual-funded open at {feerate_per_kw}; use at least {MIN_FEERATE_PER_KW}"
             )
-        return dual_opening.open_outgoing(request, context, terms, feerate_per_kw, keys, policy)
+        return dual_opening.open_outgoing(request, context, funding_params, feerate_per_kw, keys, policy)
 
     async def _opened(
         self, record: ChannelRecord, reply: asyncio.Future[fx.CommandReply], batch: FundingBatch
@@ -433,7 +433,7 @@ class ChannelOpener:
         # bolt2.channel_ready.our_alias_drawn, bolt2.channel_ready.our_alias_alone
         return FIRST_ALIAS + int.from_bytes(self._runtime.entropy(8), "big") % ALIASES
 
-    def _terms(self, session: Session, funding_sat: int) -> OpenContext:
+    def _open_context(self, session: Session, funding_sat: int) -> OpenContext:
         config = self._config
         params = LocalParams(
             chain_hash=self._chain_hash,
@@ -460,7 +460,7 @@ class ChannelOpener:
 def _incoming(
     message: bolt2.OpenChannel | bolt2.OpenChannel2,
     context: OpenContext,
-    contribution: FundingTerms,
+    contribution: FundingParams,
     keys: ChannelKeys,
     policy: ChannelAcceptanceLimits,
 ) -> tuple[Channel, fx.Effects]:

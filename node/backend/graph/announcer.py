@@ -15,7 +15,7 @@ from node.backend.graph.policy_store import RoutingPolicyStore, Scope, amounts_m
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import TERMS, PeerPolicyRow
+from node.backend.store.tables import PEER_POLICIES, PeerPolicyRow
 from node.channel import effects as fx
 from node.channel.availability import GONE_AFTER_S, Availability
 from node.channel.limits import receivable_msat, reserved_below_msat, spendable_msat
@@ -83,14 +83,14 @@ class Announcer:
         self._channels = channels
         self._keeper = keeper
         self._config = config
-        self.own_terms = RoutingPolicyStore(runtime.now, journal, config.fees)
+        self.own_policies = RoutingPolicyStore(runtime.now, journal, config.fees)
         self._secret = node_secret
         self._node_id = node_id
         self._features = features
         self._updates: dict[ChannelId, bytes] = {}  # our latest public channel_update, by channel id
         self._named: dict[int, bytes] = {}  # what failures quote where an onion names a channel by another id
         self._signed_s: dict[ChannelId, int] = {}  # of our newest channel_update, by channel id
-        self._terms: dict[ChannelId, PeerRoutingPolicy] = {}  # the peer's, by channel id
+        self._peer_policies: dict[ChannelId, PeerRoutingPolicy] = {}  # the peer's, by channel id
         self._early_updates: dict[ChannelId, bytes] = {}  # the peer's, until the channel is in the graph
         self._by_scid: dict[int, ChannelRecord] = {}
         self._onions = OnionAddresses(runtime, journal, config.tor)
@@ -98,14 +98,14 @@ class Announcer:
         self._repeat_node_s = 0.0
 
     @property
-    def terms_by_channel(self) -> Mapping[ChannelId, PeerRoutingPolicy]:
-        return self._terms
+    def peer_policies(self) -> Mapping[ChannelId, PeerRoutingPolicy]:
+        return self._peer_policies
 
     def load(self, store: Store) -> None:
-        for row in TERMS.all.read(store):
-            self._terms[row.channel_id] = msgpack.decode(row.data, type=PeerRoutingPolicy)
+        for row in PEER_POLICIES.all.read(store):
+            self._peer_policies[row.channel_id] = msgpack.decode(row.data, type=PeerRoutingPolicy)
         self._onions.load(store)
-        self.own_terms.load(store)
+        self.own_policies.load(store)
 
     # lookups
 
@@ -114,7 +114,7 @@ class Announcer:
         channel = record.channel
         if channel.is_recovered:
             return
-        self.own_terms.renew(record)
+        self.own_policies.renew(record)
         self._by_scid[channel.alias] = record  # bolt2.channel_ready.alias_known
         # BOLT 2, option_scid_alias: the real id must not be known to forward over
         # bolt2.channel_ready.alias_only
@@ -129,7 +129,7 @@ class Announcer:
         if channel.phase in ENDED:
             return
         self._updates.pop(channel.channel_id, None)
-        self.own_terms.resized(channel.channel_id)
+        self.own_policies.resized(channel.channel_id)
         self.index(record)
         self._forget_quotes(record)
         if session is not None:
@@ -142,9 +142,9 @@ class Announcer:
         self._updates.pop(record.channel.channel_id, None)
         self._signed_s.pop(record.channel.channel_id, None)
         self._early_updates.pop(record.channel.channel_id, None)
-        self.own_terms.forget(record.channel.channel_id)
-        if self._terms.pop(record.channel.channel_id, None) is not None:
-            self._journal.write(TERMS.delete, record.channel.channel_id)
+        self.own_policies.forget(record.channel.channel_id)
+        if self._peer_policies.pop(record.channel.channel_id, None) is not None:
+            self._journal.write(PEER_POLICIES.delete, record.channel.channel_id)
 
     def channel_of(self, short_channel_id: int) -> ChannelId | None:
         record = self._by_scid.get(short_channel_id)
@@ -160,7 +160,7 @@ class Announcer:
         named = self._by_scid.get(short_channel_id)
         if named is None:
             return ()
-        discounts = self.own_terms.discounts(came_by)
+        discounts = self.own_policies.discounts(came_by)
         first = self._outgoing(named, discounts, self._quoted(named, short_channel_id))
         if len(peers := self._channels.by_peer.get(named.node_id, {})) == 1:
             return (first,)
@@ -190,7 +190,7 @@ class Announcer:
         channel = record.channel
         usable = self._channels.availability(record) is Availability.USABLE
         return replace(
-            self.own_terms.offer(record),
+            self.own_policies.offer(record),
             discounts=discounts,
             usable=usable,
             spendable_msat=spendable_msat(channel, self._channels.policy) if usable else 0,
@@ -240,16 +240,16 @@ class Announcer:
         return policy is not None and policy.disabled
 
     def _hint(self, record: ChannelRecord) -> Bolt11RouteHintHop | None:
-        channel, terms = record.channel, self._terms.get(record.channel.channel_id)
+        channel, peer_policy = record.channel, self._peer_policies.get(record.channel.channel_id)
         short_channel_id = _shown_id(channel)
-        if short_channel_id is None or terms is None:
+        if short_channel_id is None or peer_policy is None:
             return None
         return Bolt11RouteHintHop(
             node_id=record.node_id,
             short_channel_id=short_channel_id,
-            fee_base_msat=terms.fee_base_msat,
-            fee_proportional_millionths=terms.fee_proportional_millionths,
-            cltv_expiry_delta=terms.cltv_expiry_delta,
+            fee_base_msat=peer_policy.fee_base_msat,
+            fee_proportional_millionths=peer_policy.fee_proportional_millionths,
+            cltv_expiry_delta=peer_policy.cltv_expiry_delta,
         )
 
     def inbound_hop(self, record: ChannelRecord) -> Bolt11RouteHintHop | None:
@@ -280,7 +280,7 @@ class Announcer:
         return None if raw is None else gossip.update_fields(raw)
 
     def peer_policy(self, record: ChannelRecord) -> PeerRoutingPolicy | None:
-        return self._terms.get(record.channel.channel_id)
+        return self._peer_policies.get(record.channel.channel_id)
 
     def signed_s(self, record: ChannelRecord) -> int:
         """The timestamp of our last channel_update since the start; 0 if there was none."""
@@ -289,7 +289,7 @@ class Announcer:
     def learn_peer_policy(self, record: ChannelRecord, message: ChannelUpdate) -> None:
         """Store the peer's policy for our unannounced channel, for the route hints of our invoices."""
         channel_id = record.channel.channel_id
-        terms = PeerRoutingPolicy(
+        peer_policy = PeerRoutingPolicy(
             message.fee_base_msat,
             message.fee_proportional_millionths,
             message.cltv_expiry_delta,
@@ -298,11 +298,11 @@ class Announcer:
             disabled=bool(message.channel_flags & gossip.DISABLE),
             updated_s=message.timestamp,
         )
-        known = self._terms.get(channel_id)
+        known = self._peer_policies.get(channel_id)
         # kept: not every peer says it again after a restart
-        if known is None or replace(known, updated_s=terms.updated_s) != terms:
-            self._terms[channel_id] = terms  # bolt7.channel_update.own
-            self._journal.write(TERMS.put, *PeerPolicyRow(channel_id, msgpack.encode(terms)))
+        if known is None or replace(known, updated_s=peer_policy.updated_s) != peer_policy:
+            self._peer_policies[channel_id] = peer_policy  # bolt7.channel_update.own
+            self._journal.write(PEER_POLICIES.put, *PeerPolicyRow(channel_id, msgpack.encode(peer_policy)))
 
     def learn_public_update(self, record: ChannelRecord, raw: bytes) -> None:
         """Add a peer's channel_update that came before the frontend knew the channel. It is not sent twice."""
@@ -371,13 +371,13 @@ class Announcer:
 
     def set_policy(self, scope: Scope, setting: PolicyOverride) -> list[ChannelRecord]:
         """Set an override, and return the channels whose policy changed. Call `renewed` for each."""
-        self.own_terms.set(scope, setting)
+        self.own_policies.set(scope, setting)
         return self._renew_policies()
 
     def configure(self, config: BackendConfig, session_of: Callable[[NodeId], Session | None]) -> None:
         """Announce changed fees, alias, color and addresses. Channel peers get them before the next flush."""
         self._config, before = config, self._node
-        self.own_terms.configure(config.fees)
+        self.own_policies.configure(config.fees)
         for record in self._renew_policies():
             self.renewed(record, session_of(record.node_id))
         self._announce_node()
@@ -387,7 +387,7 @@ class Announcer:
                 session.post(self._journal, announcement)
 
     def _renew_policies(self) -> list[ChannelRecord]:
-        changed = [r for r in dict.fromkeys(self._by_scid.values()) if self.own_terms.renew(r)]
+        changed = [r for r in dict.fromkeys(self._by_scid.values()) if self.own_policies.renew(r)]
         return [record for record in changed if record.channel.phase not in ENDED]
 
     def renewed(self, record: ChannelRecord, session: Session | None) -> None:
@@ -453,7 +453,7 @@ class Announcer:
         if (
             ours[111] & gossip.DISABLE
             and record.away_since_s is not None
-            and not self.own_terms.of(record).disabled
+            and not self.own_policies.of(record).disabled
         ):
             record.away_since_s = 0.0  # no peer reconnected during our own downtime
         now = self._unsigned(record, channel.short_channel_id, gossip.update_timestamp(ours))
@@ -462,7 +462,7 @@ class Announcer:
             self._update(record)
 
     def _is_disabled(self, record: ChannelRecord) -> bool:
-        return self._is_gone(record) or self.own_terms.of(record).disabled
+        return self._is_gone(record) or self.own_policies.of(record).disabled
 
     def _is_gone(self, record: ChannelRecord) -> bool:
         return self._channels.availability(record) is Availability.GONE
@@ -492,8 +492,8 @@ class Announcer:
         self, record: ChannelRecord, short_channel_id: int, timestamp: int, *, private: bool = False
     ) -> ChannelUpdate:
         direction = int(self._node_id > record.node_id)
-        terms = self.own_terms.of(record)
-        least_msat, most_msat = amounts_msat(record, terms)
+        policy = self.own_policies.of(record)
+        least_msat, most_msat = amounts_msat(record, policy)
         disable = gossip.DISABLE if self._is_disabled(record) else 0
         return OwnChannelUpdate(
             signature=bytes(64),
@@ -503,14 +503,14 @@ class Announcer:
             # bolt7.channel_update.private
             message_flags=MESSAGE_FLAGS | (gossip.DONT_FORWARD if private else 0),
             channel_flags=direction | disable,  # bolt7.channel_update.origin
-            cltv_expiry_delta=terms.cltv_delta,
+            cltv_expiry_delta=policy.cltv_delta,
             htlc_minimum_msat=least_msat,  # bolt7.channel_update.terms
-            fee_base_msat=terms.base_msat,  # bolt7.channel_update.terms
-            fee_proportional_millionths=terms.ppm,
+            fee_base_msat=policy.base_msat,  # bolt7.channel_update.terms
+            fee_proportional_millionths=policy.ppm,
             # LND relays no update that repeats one from the last day, even a private one, so ours differ by 1
             # msat
             htlc_maximum_msat=max(least_msat, most_msat - private),
-            inbound_fees=_inbound_fees(terms.discount),
+            inbound_fees=_inbound_fees(policy.discount),
         )
 
     @property

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from node.backend.channels.channels import ChannelRecord
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import FEES, OWN_TERMS, PolicyHistoryRow, PolicyOverrideRow
+from node.backend.store.tables import FEES, OWN_POLICIES, PolicyHistoryRow, PolicyOverrideRow
 from node.payment import routing_policy
 from node.payment.relay import OutgoingChannel
 from node.payment.routing_policy import (
@@ -58,7 +58,7 @@ class RoutingPolicyStore:
     def load(self, store: Store) -> None:
         for row in FEES.all.read(store):
             self._set[row.scope] = msgpack.decode(row.data, type=PolicyOverride)
-        for kept in OWN_TERMS.all.read(store):
+        for kept in OWN_POLICIES.all.read(store):
             self._histories[kept.channel_id] = msgpack.decode(kept.data, type=PolicyHistory)
 
     # overrides
@@ -108,7 +108,7 @@ class RoutingPolicyStore:
             return False
         history = PolicyHistory(wanted) if known is None else known.change(wanted, self._now())
         self._histories[channel_id] = history
-        self._journal.write(OWN_TERMS.put, *PolicyHistoryRow(channel_id, msgpack.encode(history)))
+        self._journal.write(OWN_POLICIES.put, *PolicyHistoryRow(channel_id, msgpack.encode(history)))
         return known is not None
 
     def of(self, record: ChannelRecord) -> ChannelRoutingPolicy:
@@ -153,29 +153,29 @@ class RoutingPolicyStore:
     def forget(self, channel_id: ChannelId) -> None:
         self._offers.pop(channel_id, None)
         if self._histories.pop(channel_id, None) is not None:
-            self._journal.write(OWN_TERMS.delete, channel_id)
+            self._journal.write(OWN_POLICIES.delete, channel_id)
         if self._set.pop(channel_id, None) is not None:
             self._journal.write(FEES.delete, channel_id)
 
 
-def amounts_msat(record: ChannelRecord, terms: ChannelRoutingPolicy) -> tuple[int, int]:
+def amounts_msat(record: ChannelRecord, policy: ChannelRoutingPolicy) -> tuple[int, int]:
     """The smallest and the largest HTLC that we forward over a channel."""
     channel = record.channel
     # bolt7.channel_update.maximum
     most_msat = min(channel.funding_sat * 1_000, channel.remote.max_htlc_value_in_flight_msat)
-    if terms.htlc_maximum_msat is not None:
-        most_msat = min(most_msat, terms.htlc_maximum_msat)
-    return min(max(1, channel.remote.htlc_minimum_msat, terms.htlc_minimum_msat), most_msat), most_msat
+    if policy.htlc_maximum_msat is not None:
+        most_msat = min(most_msat, policy.htlc_maximum_msat)
+    return min(max(1, channel.remote.htlc_minimum_msat, policy.htlc_minimum_msat), most_msat), most_msat
 
 
 def _offer(record: ChannelRecord, honoured: tuple[ChannelRoutingPolicy, ...]) -> OutgoingChannel:
     """The forwarding candidate from the policy alone, without the channel's current state."""
     now, *former = honoured
-    amounts = [amounts_msat(record, terms) for terms in honoured]
+    amounts = [amounts_msat(record, policy) for policy in honoured]
     return OutgoingChannel(
         channel_id=record.channel.channel_id,
         fees=now.fees,
-        former_fees=tuple(terms.fees for terms in former),
+        former_fees=tuple(policy.fees for policy in former),
         cltv_expiry_delta=least_delta(honoured),
         htlc_minimum_msat=min(least for least, _ in amounts),
         htlc_maximum_msat=max(most for _, most in amounts),

@@ -25,7 +25,7 @@ from node.errors import Refused
 from node.payment import relay
 from node.payment.htlc import HtlcKey
 from node.payment.lsps import lsps2
-from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderTerms
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderParams
 from node.payment.routing_policy import NO_FEES, PolicyOverride
 from node.runtime import logs
 from node.runtime.config.lsp import LspConfig
@@ -84,7 +84,7 @@ class JitChannels:
         order = self._orders.get(channel.alias)
         if (
             order is None
-            or not isinstance(order.terms, JitOrderTerms)
+            or not isinstance(order.terms, JitOrderParams)
             or order.state is ChannelOrderState.PAID
         ):
             return False
@@ -97,7 +97,7 @@ class JitChannels:
         A payer may overpay that, so a payment that is known to be the order's is told by its hash.
         """
         order = self._orders.unpaid.get(held.opened.payload.short_channel_id or 0)
-        if order is None or not isinstance(order.terms, JitOrderTerms):
+        if order is None or not isinstance(order.terms, JitOrderParams):
             return False
         waiting = (part.held.htlc.payment_hash for part in self._parts.get(order.alias, {}).values())
         is_known = held.htlc.payment_hash in (order.opening_hash, *waiting)
@@ -108,7 +108,7 @@ class JitChannels:
         order = self._orders.get(held.opened.payload.short_channel_id or 0)
         if (
             order is None
-            or not isinstance(order.terms, JitOrderTerms)
+            or not isinstance(order.terms, JitOrderParams)
             or order.state in {ChannelOrderState.PAID, ChannelOrderState.FAILED}
         ):
             return False
@@ -125,20 +125,24 @@ class JitChannels:
         return True
 
     def _part(self, order: ChannelOrder, held: HeldForward) -> JitPart | FailureMessage:
-        terms, height, waiting = _terms(order), self._htlcs.late_height, self._parts.get(order.alias, {})
+        params, height, waiting = (
+            _order_params(order),
+            self._htlcs.late_height,
+            self._parts.get(order.alias, {}),
+        )
         if self._runtime.now() >= order.expires_s or len(waiting) >= MAX_PARTS:  # blip52.parts.expired
             return UnknownNextPeer()
-        decision = relay.decide(held.htlc, held.opened, height, lambda *_: (_as_promised(terms),))
+        decision = relay.decide(held.htlc, held.opened, height, lambda *_: (_as_promised(params),))
         if isinstance(decision, relay.FailDecision):
             return decision.failure
         assert isinstance(decision, relay.ForwardDecision), "its onion names a next channel"
         if is_near_expiry(held, height):
             return ExpiryTooSoon(b"")
         others = [each for each in waiting.values() if each.held.htlc.payment_hash == held.htlc.payment_hash]
-        if terms.payment_msat is None:
-            if lsps2.size_refusal(terms.quote, decision.amount_msat) is not None:  # blip52.parts.variable
+        if params.payment_msat is None:
+            if lsps2.size_refusal(params.quote, decision.amount_msat) is not None:  # blip52.parts.variable
                 return UnknownNextPeer()
-        elif _total_msat(others) + decision.amount_msat > 2 * terms.payment_msat:  # as a payee would, BOLT 4
+        elif _total_msat(others) + decision.amount_msat > 2 * params.payment_msat:  # as a payee would, BOLT 4
             return UnknownNextPeer()
         # `stress.limit_htlcs` would otherwise refuse it only once its channel has been paid for
         if len(self) >= MAX_HELD or not self._chain.can_claim(held.htlc.key):
@@ -163,7 +167,7 @@ class JitChannels:
         return [
             self._current(each)
             for each in list(self._orders.unpaid.values())
-            if isinstance(each.terms, JitOrderTerms)
+            if isinstance(each.terms, JitOrderParams)
         ]
 
     def _advance(self, order: ChannelOrder) -> None:
@@ -214,7 +218,7 @@ class JitChannels:
         # the client has claimed some parts, but not those that carry the fee
         if channel is not None and channel.totals.sent_msat:
             return []
-        size_msat = _terms(order).payment_msat
+        size_msat = _order_params(order).payment_msat
         offered = [] if channel is None else list(channel.offered.values())
         by_hash: dict[bytes, list[JitPart]] = {}
         for part in self._parts.get(order.alias, {}).values():
@@ -262,30 +266,30 @@ class JitChannels:
             each.node_id != order.node_id for each in risked.values()
         )
 
-    def _capacity_sat(self, terms: JitOrderTerms, parts: list[JitPart]) -> int:
+    def _capacity_sat(self, params: JitOrderParams, parts: list[JitPart]) -> int:
         total_msat = _total_msat(parts)
-        wanted_sat = -(-(total_msat + (terms.payment_msat or total_msat)) // SAT)
+        wanted_sat = -(-(total_msat + (params.payment_msat or total_msat)) // SAT)
         return min(max(self.config.min_channel_sat, wanted_sat), self.config.max_channel_sat)
 
     def _is_underpriced(self, order: ChannelOrder, channel: Channel, parts: list[JitPart]) -> bool:
         """Without an agreed amount, one payment could size the channel and fail, and a smaller one set the fee."""
-        terms = _terms(order)
+        params = _order_params(order)
         return (
-            terms.payment_msat is None
-            and self._capacity_sat(terms, parts) < channel.funding_sat
-            and terms.quote.fee_msat(_total_msat(parts))
-            < terms.quote.fee_msat(channel.funding_sat * SAT // 2)
+            params.payment_msat is None
+            and self._capacity_sat(params, parts) < channel.funding_sat
+            and params.quote.fee_msat(_total_msat(parts))
+            < params.quote.fee_msat(channel.funding_sat * SAT // 2)
         )
 
     async def _open(self, order: ChannelOrder, session: Session, parts: list[JitPart]) -> None:
-        terms, peer = _terms(order), self._switchboard.peer(order.node_id)
-        capacity_sat, errors = self._capacity_sat(terms, parts), peer.errors
-        delay = terms.quote.max_client_to_self_delay
+        params, peer = _order_params(order), self._switchboard.peer(order.node_id)
+        capacity_sat, errors = self._capacity_sat(params, parts), peer.errors
+        delay = params.quote.max_client_to_self_delay
         # blip52.open.options
         choices = ChannelOverrides(
             zero_conf=True, max_to_self_delay=delay, fees=PolicyOverride(disabled=True)
         )
-        objection, fee_msat = partial(self._objection, order), _fee_msat(terms, parts)
+        objection, fee_msat = partial(self._objection, order), _fee_msat(params, parts)
         try:
             await self._supply.open(order, session, capacity_sat, choices, objection, fee_msat=fee_msat)
         except Refused as error:
@@ -326,9 +330,9 @@ class JitChannels:
         order = replace(order, paid_msat=record.channel.totals.withheld_msat)
         if order.paid_msat < (order.fee_msat or 0):
             return self._orders.put(order)
-        own_terms, channel_id = self._announcer.own_terms, record.channel.channel_id
-        own_terms.set(channel_id, replace(own_terms.setting(channel_id), disabled=None))
-        if record.channel.phase is ChannelLifecycle.NORMAL and own_terms.renew(record):
+        own_policies, channel_id = self._announcer.own_policies, record.channel.channel_id
+        own_policies.set(channel_id, replace(own_policies.setting(channel_id), disabled=None))
+        if record.channel.phase is ChannelLifecycle.NORMAL and own_policies.renew(record):
             self._announcer.renewed(record, self._switchboard.session_of(order.node_id))
         return self._orders.put(replace(order, state=ChannelOrderState.PAID, failure=""))
 
@@ -350,8 +354,8 @@ class JitChannels:
             self._orders.fail(order, why, height)
 
 
-def _terms(order: ChannelOrder) -> JitOrderTerms:
-    assert isinstance(order.terms, JitOrderTerms), "only these have parts"
+def _order_params(order: ChannelOrder) -> JitOrderParams:
+    assert isinstance(order.terms, JitOrderParams), "only these have parts"
     return order.terms
 
 
@@ -359,13 +363,13 @@ def _total_msat(parts: list[JitPart]) -> int:
     return sum(amount_msat(part.held) for part in parts)
 
 
-def _fee_msat(terms: JitOrderTerms, parts: list[JitPart]) -> int:
-    return terms.quote.fee_msat(terms.payment_msat or _total_msat(parts))
+def _fee_msat(params: JitOrderParams, parts: list[JitPart]) -> int:
+    return params.quote.fee_msat(params.payment_msat or _total_msat(parts))
 
 
 def _shares(order: ChannelOrder, channel: Channel, parts: list[JitPart]) -> list[int] | None:
     """Each part's share of the fee that is still owed and not in flight; None if one cannot get its share."""
-    fee_msat = _fee_msat(_terms(order), parts)
+    fee_msat = _fee_msat(_order_params(order), parts)
     pending_msat = sum(
         h.extra_fee_msat for h in channel.offered.values() if not isinstance(h.resolution, FulfillResolution)
     )
@@ -374,16 +378,16 @@ def _shares(order: ChannelOrder, channel: Channel, parts: list[JitPart]) -> list
     shares = lsps2.withhold(amounts, owed_msat, max(1, channel.remote.htlc_minimum_msat))
     if shares is None:
         return None
-    size_msat, pairs = _terms(order).payment_msat or sum(amounts), zip(shares, amounts, strict=True)
+    size_msat, pairs = _order_params(order).payment_msat or sum(amounts), zip(shares, amounts, strict=True)
     return shares if all(lsps2.is_fair_share(*each, fee_msat, size_msat) for each in pairs) else None
 
 
-def _as_promised(terms: JitOrderTerms) -> relay.OutgoingChannel:
+def _as_promised(params: JitOrderParams) -> relay.OutgoingChannel:
     """The channel of the route hint, for the checks that any forward gets."""
     return relay.OutgoingChannel(
         channel_id=ChannelId(b""),
         fees=NO_FEES,
-        cltv_expiry_delta=terms.cltv_delta,
+        cltv_expiry_delta=params.cltv_delta,
         htlc_minimum_msat=1,
         htlc_maximum_msat=ANY_MSAT,
         enabled=True,

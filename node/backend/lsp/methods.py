@@ -14,7 +14,7 @@ from node.channel.model import SAT
 from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.crypto.hashes import hmac_sha256
 from node.payment.lsps import lsps1, lsps2, rpc
-from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderTerms, PrepaidOrderTerms
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderParams, PrepaidOrderParams
 from node.payment.lsps.prices import least_fee_msat
 from node.payment.lsps.rpc import (
     Json,
@@ -83,13 +83,13 @@ class LspsMethods:
         return least_fee_msat(config.min_fee_msat, self._chain.feerate_per_kw, config.chain_fee_percent)
 
     def _order(
-        self, session: Session, terms: JitOrderTerms | PrepaidOrderTerms, expires_s: float
+        self, session: Session, params: JitOrderParams | PrepaidOrderParams, expires_s: float
     ) -> ChannelOrder:
         if self._openings.refuses_new:
             raise LspsRefused(LspsErrorCode.CLIENT_REJECTED, "this node is in maintenance; try again later")
         alias, now_s = self._openings.new_alias(), self._runtime.now()
         return ChannelOrder(
-            alias=alias, node_id=session.node_id, terms=terms, created_s=now_s, expires_s=expires_s
+            alias=alias, node_id=session.node_id, terms=params, created_s=now_s, expires_s=expires_s
         )
 
     # LSPS2
@@ -129,7 +129,7 @@ class LspsMethods:
                 LspsErrorCode.CLIENT_REJECTED, "a JIT channel needs option_zeroconf and option_scid_alias"
             )
         order = self._order(
-            session, JitOrderTerms(quote, None if size is None else int(size), self.cltv_delta), until_s
+            session, JitOrderParams(quote, None if size is None else int(size), self.cltv_delta), until_s
         )
         self._orders.add(order)
         return msgspec.structs.asdict(lsps2.Lsps2BuyResponse(rpc.scid_text(order.alias), self.cltv_delta))
@@ -153,8 +153,8 @@ class LspsMethods:
         fee_msat = lsps2.opening_fee_msat(
             int(asked.lsp_balance_sat) * SAT, self._least_fee_msat(), config.fee_ppm
         )
-        terms = PrepaidOrderTerms(asked, -(-fee_msat // SAT), self._runtime.entropy(32))
-        order = self._order(session, terms, self._runtime.now() + config.valid_s)
+        params = PrepaidOrderParams(asked, -(-fee_msat // SAT), self._runtime.entropy(32))
+        order = self._order(session, params, self._runtime.now() + config.valid_s)
         return self._shown(await self._prepaid.create(order))
 
     async def _get_order(self, session: Session, request: LspsRequest) -> Json:
@@ -164,7 +164,7 @@ class LspsMethods:
         if (
             order is None
             or order.node_id != session.node_id
-            or not isinstance(order.terms, PrepaidOrderTerms)
+            or not isinstance(order.terms, PrepaidOrderParams)
         ):
             raise LspsRefused(
                 LspsErrorCode.NOT_FOUND, "order_id: you have no such order"
@@ -172,7 +172,7 @@ class LspsMethods:
         return self._shown(order)
 
     def _shown(self, order: ChannelOrder) -> Json:
-        assert isinstance(order.terms, PrepaidOrderTerms)
+        assert isinstance(order.terms, PrepaidOrderParams)
         asked, fee_sat = msgspec.structs.asdict(order.terms.asked), str(order.terms.fee_sat)
         del asked["refund_onchain_address"]
         if order.state is ChannelOrderState.PAID:

@@ -14,7 +14,7 @@ from node.backend.store.store import Store
 from node.backend.store.tables import LSP_ORDERS, LspOrderRow
 from node.channel.fundings import current, fundings
 from node.channel.model import Funding
-from node.payment.lsps.order import ChannelOrder, ChannelOrderState, PrepaidOrderTerms
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState, PrepaidOrderParams
 from node.payment.lsps.rpc import LspsErrorCode, LspsRefused
 from node.runtime import logs
 from node.runtime.config.lsp import LspConfig
@@ -117,7 +117,7 @@ class LspOrderBook:
 
     def splice(self, order: ChannelOrder) -> tuple[ChannelRecord, Funding] | None:
         """The fully signed splice that fills the order, and its channel."""
-        if order.splice is None or not isinstance(order.terms, PrepaidOrderTerms):
+        if order.splice is None or not isinstance(order.terms, PrepaidOrderParams):
             return None
         record, sat = self._channels.by_id.get(order.splice[0]), int(order.terms.asked.lsp_balance_sat)
         if record is None:

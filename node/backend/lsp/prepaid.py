@@ -16,7 +16,7 @@ from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.fundings import on_funding
 from node.channel.model import STEADY
 from node.errors import ErrorCode, Refused
-from node.payment.lsps.order import ChannelOrder, ChannelOrderState, PrepaidOrderTerms
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState, PrepaidOrderParams
 from node.runtime import logs
 from node.runtime.config.lsp import LspConfig
 from node.runtime.runtime import Runtime
@@ -52,7 +52,7 @@ class PrepaidChannels:
 
     def resume(self) -> None:
         self._by_hash = {
-            o.terms.payment_hash: o.alias for o in self._orders if isinstance(o.terms, PrepaidOrderTerms)
+            o.terms.payment_hash: o.alias for o in self._orders if isinstance(o.terms, PrepaidOrderParams)
         }
         self._splicing = [order.alias for order in self._orders if order.splice is not None]
 
@@ -61,30 +61,30 @@ class PrepaidChannels:
 
         The order comes first: it counts against the limits, and pruning it deletes the invoice.
         """
-        terms = _terms(order)
+        params = _order_params(order)
         self._orders.add(order)
-        self._by_hash[terms.payment_hash] = order.alias
+        self._by_hash[params.payment_hash] = order.alias
         self._busy[order.alias] = None
-        about = f"Channel of {terms.asked.lsp_balance_sat} sat, LSPS1 order {order.order_id}"
-        sale = Sale.of(terms.preimage, hold=True)  # blip51.payment.hold
+        about = f"Channel of {params.asked.lsp_balance_sat} sat, LSPS1 order {order.order_id}"
+        sale = Sale.of(params.preimage, hold=True)  # blip51.payment.hold
         try:
             row = await self._receiving.invoice(order.fee_msat, about, self.config.valid_s, sale)
         finally:
             del self._busy[order.alias]
-        return self._orders.put(replace(order, terms=replace(terms, bolt11=row.bolt11)))
+        return self._orders.put(replace(order, terms=replace(params, bolt11=row.bolt11)))
 
     def is_in_use(self, order: ChannelOrder) -> bool:
         """Whether a task works on it, and would store it again. `on_tick` starts one for each held payment."""
         return order.alias in self._busy
 
     def deleted(self, order: ChannelOrder) -> None:
-        if isinstance(order.terms, PrepaidOrderTerms):
+        if isinstance(order.terms, PrepaidOrderParams):
             del self._by_hash[order.terms.payment_hash]
             if order.channel_id is None:
                 self._receiving.delete_unpaid(order.terms.payment_hash)
 
     def is_held(self, order: ChannelOrder) -> bool:
-        return _terms(order).payment_hash in self._receiving.held()
+        return _order_params(order).payment_hash in self._receiving.held()
 
     def on_tick(self) -> None:
         if not self._by_hash:
@@ -100,7 +100,7 @@ class PrepaidChannels:
         ]
         for alias in (*held, *opened, *self._splicing):
             order = self._orders.get(alias)
-            if order is not None and isinstance(order.terms, PrepaidOrderTerms) and alias not in self._busy:
+            if order is not None and isinstance(order.terms, PrepaidOrderParams) and alias not in self._busy:
                 self._busy[alias] = None
                 self._runtime.spawn(self._advance(order), "prepaid channel")
 
@@ -119,7 +119,7 @@ class PrepaidChannels:
             if order.state is ChannelOrderState.OPENED and (order.is_published or not self.is_held(order)):
                 await self._settle(order)
             elif order.state is ChannelOrderState.FAILED or await self._give_up(order):
-                await self._receiving.cancel(_terms(order).payment_hash)  # blip51.payment.refund
+                await self._receiving.cancel(_order_params(order).payment_hash)  # blip51.payment.refund
         except Refused as error:  # the next tick tries again
             log.debug("lsp_not_settled", order=order.order_id, error=str(error))
         finally:
@@ -144,7 +144,7 @@ class PrepaidChannels:
             self._supply.abort_splice(order)
             self._orders.fail(order, reason, self._htlcs.height)
             return
-        session, asked = self._session_of(order.node_id), _terms(order).asked
+        session, asked = self._session_of(order.node_id), _order_params(order).asked
         if session is None:  # blip51.open.connected
             return
         choices = ChannelOverrides(allows_zero_conf=True, max_to_self_delay=self.config.max_to_self_delay)
@@ -181,18 +181,18 @@ class PrepaidChannels:
         return CLIENT_AWAY if self._runtime.now() >= order.expires_s else ""
 
     def _objection(self, order: ChannelOrder) -> str:
-        row = self._receiving.held().get(_terms(order).payment_hash)
+        row = self._receiving.held().get(_order_params(order).payment_hash)
         if row is None or row.is_in_doubt or row.state.stranded_msat:
             return "the payment is gone"
         return "the payment is about to expire" if self._is_payment_late(order) else ""
 
     def _is_payment_late(self, order: ChannelOrder) -> bool:
-        row = self._receiving.held().get(_terms(order).payment_hash)
+        row = self._receiving.held().get(_order_params(order).payment_hash)
         return row is None or self._htlcs.late_height + CONFIRMATION_BLOCKS >= (row.state.release_height or 0)
 
     async def _settle(self, order: ChannelOrder) -> None:
         try:
-            await self._receiving.settle(_terms(order).preimage)
+            await self._receiving.settle(_order_params(order).preimage)
         except Refused as error:
             if error.error_code not in GONE:
                 raise
@@ -203,6 +203,6 @@ class PrepaidChannels:
             self._orders.put(replace(order, state=ChannelOrderState.PAID, paid_msat=order.fee_msat or 0))
 
 
-def _terms(order: ChannelOrder) -> PrepaidOrderTerms:
-    assert isinstance(order.terms, PrepaidOrderTerms), "only these have an invoice"
+def _order_params(order: ChannelOrder) -> PrepaidOrderParams:
+    assert isinstance(order.terms, PrepaidOrderParams), "only these have an invoice"
     return order.terms

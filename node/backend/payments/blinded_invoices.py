@@ -40,14 +40,14 @@ class BlindedInvoiceIssuer:
         runtime: Runtime,
         channels: ChannelRegistry,
         graph: NetworkGraph,
-        terms: InboundPolicySource,
+        policies: InboundPolicySource,
         node_secret: bytes,
         node_id: NodeId,
     ) -> None:
         self._runtime = runtime
         self._channels = channels
         self._graph = graph
-        self._terms = terms
+        self._policies = policies
         self._node_id = node_id
         self.key = hkdf(node_secret, b"blinded invoice preimage")
 
@@ -129,9 +129,9 @@ class BlindedInvoiceIssuer:
         """`count` introduction nodes, the most promising first, and more if the amount needs them and they suffice."""
         entrances: dict[ChannelRecord, IntroductionHop] = {}
         candidates = []
-        for channel in self._terms.inbound(r for r in records if r.channel.features.route_blinding):
+        for channel in self._policies.inbound(r for r in records if r.channel.features.route_blinding):
             lower_msat, upper_msat = _inbound_msat(channel.record)
-            least_msat, most_msat = self._terms.amounts_in_msat(channel.record)
+            least_msat, most_msat = self._policies.amounts_in_msat(channel.record)
             if upper_msat < amount_msat:  # only then is the balance revealed: the payer has to split
                 most_msat = min(most_msat, lower_msat)
             if least_msat <= min(most_msat, amount_msat) and blinded_invoice.is_encodable(channel.hop):

@@ -327,14 +327,14 @@ class RouteFinder:
         return tuple(self._newest(hop, target) for hop, target in zip(hint, targets, strict=True))
 
     def _newest(self, hop: Bolt11RouteHintHop, target: bytes) -> Bolt11RouteHintHop:
-        terms = self._claims.terms(hop.short_channel_id, hop.node_id, target)
-        if terms is None:
+        policy = self._claims.policy(hop.short_channel_id, hop.node_id, target)
+        if policy is None:
             return hop
         return replace(
             hop,
-            fee_base_msat=terms.fee_base_msat,
-            fee_proportional_millionths=terms.fee_proportional_millionths,
-            cltv_expiry_delta=terms.cltv_expiry_delta,
+            fee_base_msat=policy.fee_base_msat,
+            fee_proportional_millionths=policy.fee_proportional_millionths,
+            cltv_expiry_delta=policy.cltv_expiry_delta,
         )
 
 

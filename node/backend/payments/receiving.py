@@ -257,7 +257,7 @@ class PaymentReceiver:
         made = self._made(amount_msat, about, expiry_s, sale.payment_hash, final_blocks)
         made = msgspec.structs.replace(made, route_hints=route_hints or made.route_hints, fallbacks=fallbacks)
         text = bolt11.encode(made, self._node_secret)
-        promise = receive.invoice_terms(made, sale.preimage, hold=sale.hold)
+        promise = receive.invoice_params(made, sale.preimage, hold=sale.hold)
         state = receive.IncomingPayment(payment_hash=made.payment_hash, promise=promise)
         row = InvoiceRecord(
             made.payment_hash,

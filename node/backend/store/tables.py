@@ -504,9 +504,9 @@ PEERS = SqlTable("peers", PeerRow)
 GOSSIP = SqlTable("gossip", GossipRow, keys=2)
 PUBLIC_FUNDINGS = SqlTable("public_fundings", PublicFundingRow)
 SESSIONS = SqlTable("sessions", SessionRow)
-TERMS = SqlTable("peer_terms", PeerPolicyRow)
+PEER_POLICIES = SqlTable("peer_terms", PeerPolicyRow)
 FEES = SqlTable("fees", PolicyOverrideRow)
-OWN_TERMS = SqlTable("own_terms", PolicyHistoryRow)
+OWN_POLICIES = SqlTable("own_terms", PolicyHistoryRow)
 PEER_STORAGE = SqlTable("peer_storage", PeerStorageRow)
 SEEN_ONIONS = SqlTable("seen_onions", SeenOnionRow, keys=2)
 MEMBERS = SqlTable("members", MemberRow)
@@ -549,9 +549,9 @@ TABLES: dict[str, SqlTable[Any]] = {
             GOSSIP,
             PUBLIC_FUNDINGS,
             SESSIONS,
-            TERMS,
+            PEER_POLICIES,
             FEES,
-            OWN_TERMS,
+            OWN_POLICIES,
             PEER_STORAGE,
             SEEN_ONIONS,
         ),

@@ -7,7 +7,7 @@ from node.channel.interactive.model import Contribution, Outpoint, SharedTransac
 from node.channel.interactive.signatures import Signing
 
 
-class FundingTerms(Struct, frozen=True, kw_only=True):
+class FundingParams(Struct, frozen=True, kw_only=True):
     """Our part in a dual-funded open. It is the same in every RBF attempt."""
 
     amount_sat: int = 0
@@ -34,7 +34,7 @@ class FundingAttempt(Struct, frozen=True, kw_only=True):
 
 
 class DualFunding(Struct, frozen=True, kw_only=True):
-    terms: FundingTerms
+    terms: FundingParams
     attempt: FundingAttempt | None = None
     attempts: int = 1  # begun so far
     signed: tuple[Signing, ...] = ()  # we have sent tx_signatures, so each may confirm; oldest first

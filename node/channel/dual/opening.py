@@ -15,7 +15,7 @@ from msgspec.structs import asdict, replace
 
 from node.channel import opening
 from node.channel.dual import attempts
-from node.channel.dual.model import DualFunding, FundingAttempt, FundingTerms
+from node.channel.dual.model import DualFunding, FundingAttempt, FundingParams
 from node.channel.effects import AssignChannelId, Effects, SendMessage
 from node.channel.failing import unknown_channel_error
 from node.channel.interactive.model import Contribution
@@ -40,7 +40,7 @@ def channel_id_of(basepoint: bytes, other: bytes = bytes(33)) -> ChannelId:
 def open_outgoing(
     request: OpenRequest,
     context: OpenContext,
-    terms: FundingTerms,
+    funding_params: FundingParams,
     feerate_per_kw: int,
     keys: ChannelKeys,
     policy: ChannelAcceptanceLimits,
@@ -56,9 +56,9 @@ def open_outgoing(
         is_initiator=True,
         feerate_per_kw=feerate_per_kw,
         locktime=ch.height,
-        max_fee_sat=terms.max_fee_sat,
+        max_fee_sat=funding_params.max_fee_sat,
     )
-    ch = _dual(ch, context, DualFunding(terms=terms, attempt=attempt, command_id=request.command_id))
+    ch = _dual(ch, context, DualFunding(terms=funding_params, attempt=attempt, command_id=request.command_id))
     message = _converted(
         opening.open_message(ch, request, keys),
         bolt2.OpenChannel2,  # bolt2.open_channel2.our_fields
@@ -74,7 +74,7 @@ def open_outgoing(
 def open_incoming(
     message: bolt2.OpenChannel2,
     context: OpenContext,
-    terms: FundingTerms,
+    funding_params: FundingParams,
     keys: ChannelKeys,
     policy: ChannelAcceptanceLimits,
 ) -> tuple[Channel | None, Effects]:
@@ -99,30 +99,36 @@ def open_incoming(
         is_initiator=False,
         feerate_per_kw=message.funding_feerate_perkw,
         locktime=message.locktime,
-        max_fee_sat=terms.max_fee_sat,
+        max_fee_sat=funding_params.max_fee_sat,
         remote_sat=message.funding_satoshis,
     )
     most_sat = policy.admission.capped_sat(ch.remote_node_id, attempts.max_capacity_sat(ch, policy))
     room_sat = max(0, most_sat - message.funding_satoshis)
     # the opener of a zero-conf channel could not trust our inputs, and a locktime could hold them for years
     is_fit = ch.minimum_depth and message.locktime <= ch.height + 1
-    terms = replace(terms, amount_sat=min(terms.amount_sat, room_sat) if is_fit else 0)
+    funding_params = replace(
+        funding_params, amount_sat=min(funding_params.amount_sat, room_sat) if is_fit else 0
+    )
     requires_confirmed = bool(message.require_confirmed_inputs)
     ch = _dual(
-        ch, context, DualFunding(terms=terms, attempt=attempt, peer_requires_confirmed=requires_confirmed)
+        ch,
+        context,
+        DualFunding(terms=funding_params, attempt=attempt, peer_requires_confirmed=requires_confirmed),
     )
-    return (ch, (attempts.ask_wallet(ch),)) if terms.amount_sat else accept(ch, Contribution(), keys)
+    return (ch, (attempts.ask_wallet(ch),)) if funding_params.amount_sat else accept(ch, Contribution(), keys)
 
 
 def accept(ch: Channel, contribution: Contribution, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Send accept_channel2, with or without a contribution."""
     dual, attempt = attempts.current(ch)
-    terms = dual.terms if contribution.inputs else FundingTerms()
-    ch = replace(ch, dual=replace(dual, terms=terms), funding_sat=ch.funding_sat + terms.amount_sat)
+    funding_params = dual.terms if contribution.inputs else FundingParams()
+    ch = replace(
+        ch, dual=replace(dual, terms=funding_params), funding_sat=ch.funding_sat + funding_params.amount_sat
+    )
     message = _converted(
         opening.accept_message(ch, keys),
         bolt2.AcceptChannel2,  # bolt2.accept_channel2.our_fields
-        funding_satoshis=terms.amount_sat,
+        funding_satoshis=funding_params.amount_sat,
         second_per_commitment_point=per_commitment_point(keys.commitment_seed, 1),
         require_confirmed_inputs=attempts.requires_confirmed(ch) or None,
     )

@@ -69,12 +69,12 @@ def parse_invoice(pasted: str, field: str) -> Bolt12Invoice:
 
 def uri_amount_msat(pasted: str, wanted: Bolt12Offer, field: str = "offer") -> int | None:
     """What a URI around an offer asks for, unless the offer says it itself. Raises Invalid if they differ."""
-    asked_msat, terms = unwrapped(pasted, field, ("lno", "lightning"))[1], wanted.fields
-    if not asked_msat or terms.offer_amount is None or terms.offer_currency is not None:
+    asked_msat, offer_fields = unwrapped(pasted, field, ("lno", "lightning"))[1], wanted.fields
+    if not asked_msat or offer_fields.offer_amount is None or offer_fields.offer_currency is not None:
         return asked_msat or None
-    if abs(terms.offer_amount - asked_msat) >= MSAT_PER["sat"]:  # a URI rounds to satoshis
+    if abs(offer_fields.offer_amount - asked_msat) >= MSAT_PER["sat"]:  # a URI rounds to satoshis
         raise Invalid(
-            f"{field}: the URI asks for {asked_msat:,} msat and its offer for {terms.offer_amount:,}; "
+            f"{field}: the URI asks for {asked_msat:,} msat and its offer for {offer_fields.offer_amount:,}; "
             "ask the payee which is right"
         )
     return None

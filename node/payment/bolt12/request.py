@@ -146,15 +146,17 @@ def for_offer(
     note: str = "",
 ) -> InvoiceRequest:
     """`metadata` is unpredictable. Where the offer counts items, `quantity` is 1 unless given. Raises Invalid."""
-    terms = wanted.fields
+    offer_fields = wanted.fields
     offer.check_text("payer_note", note, MAX_NOTE_BYTES)
-    if quantity is None and terms.offer_quantity_max is not None:
+    if quantity is None and offer_fields.offer_quantity_max is not None:
         quantity = 1
-    if problem := _quantity_problem(terms.offer_quantity_max, quantity):  # bolt12.request_writer.quantity
+    if problem := _quantity_problem(
+        offer_fields.offer_quantity_max, quantity
+    ):  # bolt12.request_writer.quantity
         raise Invalid(f"quantity: {problem}")
     if amount_msat is not None:
         offer.check_amount(amount_msat)
-    elif terms.offer_amount is None:  # bolt12.request_writer.no_amount
+    elif offer_fields.offer_amount is None:  # bolt12.request_writer.no_amount
         raise Invalid("amount_msat: is required, because the offer has no amount")
     ours = InvoiceRequestFields(  # bolt12.request_writer.types
         invreq_metadata=metadata,

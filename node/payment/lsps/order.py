@@ -17,13 +17,13 @@ class ChannelOrderState(Enum):
     FAILED = "failed"  # a channel that it has is closed
 
 
-class JitOrderTerms(Struct, frozen=True, tag="lsps2"):
+class JitOrderParams(Struct, frozen=True, tag="lsps2"):
     quote: OpeningFeeParams
     payment_msat: int | None  # None: any amount, in one part
     cltv_delta: int
 
 
-class PrepaidOrderTerms(Struct, frozen=True, tag="lsps1"):
+class PrepaidOrderParams(Struct, frozen=True, tag="lsps1"):
     asked: CreateOrder
     fee_sat: int
     preimage: bytes  # of its hold invoice
@@ -37,7 +37,7 @@ class PrepaidOrderTerms(Struct, frozen=True, tag="lsps1"):
 class ChannelOrder(Struct, frozen=True, kw_only=True):
     alias: int  # its channel gets this SCID alias, so whatever stores the channel stores whose it is
     node_id: NodeId
-    terms: JitOrderTerms | PrepaidOrderTerms
+    terms: JitOrderParams | PrepaidOrderParams
     created_s: float
     expires_s: float
     state: ChannelOrderState = ChannelOrderState.WAITING
@@ -60,27 +60,27 @@ class ChannelOrder(Struct, frozen=True, kw_only=True):
 
     @property
     def protocol(self) -> str:
-        return "lsps2" if isinstance(self.terms, JitOrderTerms) else "lsps1"
+        return "lsps2" if isinstance(self.terms, JitOrderParams) else "lsps1"
 
     @property
     def lifetime_blocks(self) -> int:
-        terms = self.terms
+        params = self.terms
         return (
-            terms.quote.min_lifetime
-            if isinstance(terms, JitOrderTerms)
-            else terms.asked.channel_expiry_blocks
+            params.quote.min_lifetime
+            if isinstance(params, JitOrderParams)
+            else params.asked.channel_expiry_blocks
         )
 
     @property
     def fee_msat(self) -> int | None:
         """None until the payment says how large it is."""
-        terms = self.terms
-        if isinstance(terms, PrepaidOrderTerms):
-            return terms.fee_sat * 1_000
+        params = self.terms
+        if isinstance(params, PrepaidOrderParams):
+            return params.fee_sat * 1_000
         return (
             (self.paid_msat or None)
-            if terms.payment_msat is None
-            else terms.quote.fee_msat(terms.payment_msat)
+            if params.payment_msat is None
+            else params.quote.fee_msat(params.payment_msat)
         )
 
     @property

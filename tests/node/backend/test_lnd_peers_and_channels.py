@@ -168,7 +168,7 @@ async def test_a_channel_opens_with_lnds_defaults_where_nothing_else_is_set(
     order = ln.OpenChannelRequest(node_pubkey=rig.bob.node_id, local_funding_amount=2_000_000, **asked)
     await done(rig, channels.open_channel_sync(node, order))
     agreed = rig.bob.channel.remote
-    terms = rig.bench.backend.announcer.own_terms.of(rig.bench.record(rig.bob))
+    terms = rig.bench.backend.announcer.own_policies.of(rig.bench.record(rig.bob))
     assert (agreed.to_self_delay, agreed.max_htlc_value_in_flight_msat, terms.htlc_minimum_msat) == expected
 
 

@@ -12,7 +12,7 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.admission import AdmissionRules
 from node.channel.dual.attempts import ask_wallet
-from node.channel.dual.model import FundingTerms
+from node.channel.dual.model import FundingParams
 from node.channel.dual.rbf import MAX_SIGNED
 from node.channel.model import ChannelLifecycle
 from node.channel.static_backup import backup_of
@@ -198,7 +198,7 @@ def test_a_confirmation_ends_an_rbf_attempt():  # bolt2.tx_init_rbf.abandon, bol
 
 def test_we_pay_the_whole_replacement_if_the_peer_withdraws():
     pair = opened()
-    pair.b.ch = replace(pair.b.ch, dual=replace(pair.b.ch.dual, terms=FundingTerms()))
+    pair.b.ch = replace(pair.b.ch, dual=replace(pair.b.ch.dual, terms=FundingParams()))
     bump(pair.a, 1_300)
     pair.run()
     first, second = attempts(pair.a)

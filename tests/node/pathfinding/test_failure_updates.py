@@ -72,8 +72,8 @@ def test_terms_of_a_channel_that_only_a_route_hint_names(pen, graph, topology, m
     monkeypatch.setattr(failure_updates, "MAX_CLAIMS", 2)
     heard, a, b = FailureUpdates(graph, topology), pen.node("A"), pen.node("B")
     heard.hear(update(pen, PRIVATE, base_msat=9), a)
-    assert heard.terms(PRIVATE, a, b).fee_base_msat == 9
-    assert heard.terms(PRIVATE, b, a) is None
+    assert heard.policy(PRIVATE, a, b).fee_base_msat == 9
+    assert heard.policy(PRIVATE, b, a) is None
     for scid in (78, 79):
         heard.hear(update(pen, scid), a)
-    assert heard.terms(PRIVATE, a, b) is None, "the oldest makes room"
+    assert heard.policy(PRIVATE, a, b) is None, "the oldest makes room"

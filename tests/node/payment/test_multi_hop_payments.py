@@ -32,7 +32,7 @@ DELTA, BASE_MSAT = 40, 1_000
 class Network:
     """alice - bob - carol - dave - erin, channel n after the n-th name; an HTLC is answered before the call returns."""
 
-    def __init__(self, promise: receive.InvoiceTerms | None, payment_hash: bytes, **faults) -> None:
+    def __init__(self, promise: receive.InvoiceParams | None, payment_hash: bytes, **faults) -> None:
         self.payment_in = receive.IncomingPayment(payment_hash=payment_hash, promise=promise)
         self.faults = faults  # by the name of the hop: changes to its outgoing channel, or a failure code
         self.forwards: dict[HtlcKey, forward.ForwardCircuit] = {}
@@ -172,7 +172,7 @@ def travel(payment: send.OutgoingPayment, network: Network, amounts: list[int], 
 
 def invoiced(
     amount_msat: int = 10_000_000, payee: str = "erin"
-) -> tuple[Bolt11Invoice, receive.InvoiceTerms]:
+) -> tuple[Bolt11Invoice, receive.InvoiceParams]:
     """An invoice as its text came over, and what its issuer kept."""
     invoice = Bolt11Invoice(
         network="regtest",
@@ -188,7 +188,7 @@ def invoiced(
         node_id=IDS[payee],
         min_final_cltv_expiry_delta=MIN_FINAL_BLOCKS,
     )
-    return decode(encode(invoice, SECRETS[payee])), receive.invoice_terms(invoice, PREIMAGE)
+    return decode(encode(invoice, SECRETS[payee])), receive.invoice_params(invoice, PREIMAGE)
 
 
 def order(invoice: Bolt11Invoice, **changes) -> send.OutgoingPayment:

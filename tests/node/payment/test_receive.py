@@ -16,7 +16,7 @@ from node.payment.receive import (
     CheckTimeouts,
     IncomingPayment,
     IncomingPhase,
-    InvoiceTerms,
+    InvoiceParams,
     PartArrived,
     SettleHoldInvoice,
     StoreIncomingPayment,
@@ -38,7 +38,7 @@ PREIMAGE = b"\x07" * 32
 HASH = sha256(PREIMAGE)
 SECRET = b"\x08" * 32
 SHARED = b"\x09" * 32
-PROMISE = InvoiceTerms(
+PROMISE = InvoiceParams(
     preimage=PREIMAGE,
     payment_secret=SECRET,
     amount_msat=1_000,

@@ -35,12 +35,14 @@ class BenchmarkGraph:
         ends = ends.reshape(-1, 2)
         is_turned = ends[:, 0] > ends[:, 1]
         sides = rows[:, 3:].reshape(-1, 2, len(POLICY_LIMITS))
-        terms = np.where(is_turned[:, None, None], sides[:, ::-1], sides).reshape(-1, len(POLICY_LIMITS))
+        policies = np.where(is_turned[:, None, None], sides[:, ::-1], sides).reshape(-1, len(POLICY_LIMITS))
         ends.sort(axis=1)
         self.nodes, self.channels = len(numbers), len(rows)
         self.source, self.target = ends.ravel(), ends[:, ::-1].ravel()
         self.capacity_msat = np.repeat(rows[:, 2] * 1000, 2)
-        enabled, self.minimum_msat, self.maximum_msat, self.base_msat, self.ppm, self.delta = terms.T.copy()
+        enabled, self.minimum_msat, self.maximum_msat, self.base_msat, self.ppm, self.delta = (
+            policies.T.copy()
+        )
         self.enabled = (enabled == 1) & (self.capacity_msat > 0)
         pairs = np.unique(self.source * self.nodes + self.target)
         self.is_relay = np.bincount(pairs // self.nodes, minlength=self.nodes) > 1  # it has two neighbours
@@ -67,22 +69,22 @@ class BenchmarkGraph:
         ids = sorted(public_key(sha256(number.to_bytes(4, "big"))) for number in range(self.nodes))
         graph = NetworkGraph(REGTEST)
         columns = (self.delta, self.minimum_msat, self.base_msat, self.ppm, self.maximum_msat)
-        for edge, terms in enumerate(zip(*(column.tolist() for column in columns), strict=True)):
+        for edge, policies in enumerate(zip(*(column.tolist() for column in columns), strict=True)):
             name = pack(">32sQ", REGTEST, FIRST_ID + edge // 2)
             if not edge % 2:
                 ends = ids[self.source[edge]] + ids[self.target[edge]]
                 announcement = pack(">H258x", CHANNEL_ANNOUNCEMENT) + name + ends + bytes(66)
                 graph.add_channel(announcement, int(self.capacity_msat[edge]) // 1000)
             flags = edge % 2 | (0 if self.enabled[edge] else DISABLE)
-            graph.add_update(pack(">H64x", CHANNEL_UPDATE) + name + pack(">IBBHQIIQ", 1, 1, flags, *terms))
+            graph.add_update(pack(">H64x", CHANNEL_UPDATE) + name + pack(">IBBHQIIQ", 1, 1, flags, *policies))
         return graph, ids
 
 
 def generated(seed: int, channels: int, nodes: int) -> BenchmarkGraph:
     drawn = shape(seed, channels, nodes)
     columns = (drawn.htlc_minimum_msat, drawn.htlc_maximum_msat, drawn.base_msat, drawn.ppm, drawn.cltv_delta)
-    terms = np.column_stack((1 - drawn.disabled, *columns)).reshape(channels, -1)
-    return BenchmarkGraph(np.column_stack((drawn.node_1, drawn.node_2, drawn.capacity_sat, terms)))
+    policies = np.column_stack((1 - drawn.disabled, *columns)).reshape(channels, -1)
+    return BenchmarkGraph(np.column_stack((drawn.node_1, drawn.node_2, drawn.capacity_sat, policies)))
 
 
 def imported(path: Path) -> BenchmarkGraph:
@@ -104,12 +106,12 @@ def _exported(network: formats.ImportedNetwork) -> Iterator[list[int]]:
     for channel in network.channels:
         if channel.is_public:
             ends = (numbers.setdefault(node, len(numbers)) for node in channel.nodes)
-            one, two = (_terms(policy, channel.capacity_sat) for policy in channel.policies)
+            one, two = (_policy_row(policy, channel.capacity_sat) for policy in channel.policies)
             row = (*ends, channel.capacity_sat, *one, *two)
             yield [max(0, min(value, most)) for value, most in zip(row, COLUMN_LIMITS.values(), strict=True)]
 
 
-def _terms(policy: Policy | None, capacity_sat: int) -> tuple[int, ...]:
+def _policy_row(policy: Policy | None, capacity_sat: int) -> tuple[int, ...]:
     if policy is None:
         return (0,) * len(POLICY_LIMITS)
     sizes = policy.htlc_minimum_msat or 0, policy.htlc_maximum_msat or capacity_sat * 1000

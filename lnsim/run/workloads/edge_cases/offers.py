@@ -29,9 +29,9 @@ class OfferCases(EdgeCaseSuite):
     def cases(self) -> Sequence[Case]:
         return (self._quantity, self._invalid_requests, self._expired, self._disabled, self._paid_once)
 
-    async def _create(self, **terms: Any) -> tuple[View, int]:
+    async def _create(self, **options: Any) -> tuple[View, int]:
         amount_msat = self._draw.randint(*AMOUNTS_MSAT)
-        made = await self._hub.call("createoffer", description="item", amount_msat=amount_msat, **terms)
+        made = await self._hub.call("createoffer", description="item", amount_msat=amount_msat, **options)
         self._ledger.offers[made["offer_id"]] = HUB
         return made, amount_msat
 
@@ -99,7 +99,7 @@ class RefundCases(EdgeCaseSuite):
             self._fee_limit,
         )
 
-    async def _create(self, payer: str = HUB, **terms: Any) -> View:
+    async def _create(self, payer: str = HUB, **options: Any) -> View:
         """Its description tells its payments from others. Nobody is told of these, so the books have to ask."""
         self._ledger.unknown(payer)
         made: View = await self._context.node(payer).call(
@@ -107,7 +107,7 @@ class RefundCases(EdgeCaseSuite):
             amount_msat=self._draw.randint(*AMOUNTS_MSAT),
             description=f"refund {self._draw.randbytes(4).hex()}",
             signed=self._draw.random() < 0.5,
-            **terms,
+            **options,
         )
         return made
 

@@ -54,8 +54,8 @@ class AttemptHandlers(Handlers):
         constraints: RouteConstraints | None,
         circular: bool,
     ) -> PaymentDetails:
-        terms = (node_id, payment_hash, payment_secret, preimage, final_expiry_delta)
-        if bolt11 is not None and any(each is not None for each in terms):
+        payment_arguments = (node_id, payment_hash, payment_secret, preimage, final_expiry_delta)
+        if bolt11 is not None and any(each is not None for each in payment_arguments):
             raise Invalid("bolt11: states the payee, hash, secret and CLTV delta itself; leave these out")
         invoice = None if bolt11 is None else arguments.invoice(bolt11)
         wanted = (

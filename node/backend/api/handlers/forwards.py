@@ -98,7 +98,7 @@ class ForwardHandlers(Handlers):
         return named.union(*(ids for ids in known if not named.isdisjoint(ids)))
 
     async def fees(self) -> FeePolicies:
-        own = self._node.announcer.own_terms
+        own = self._node.announcer.own_policies
         default, sources = own.default()
         peers = [
             cast("PeerPolicy", {"node_id": node_id.hex(), **setting.given})
@@ -146,11 +146,11 @@ class ForwardHandlers(Handlers):
             disabled=disabled,
         )
         node = self._node
-        before = NOTHING if reset else node.announcer.own_terms.setting(scope)
+        before = NOTHING if reset else node.announcer.own_policies.setting(scope)
         setting = replace(before, **wanted.given)
         routing_policy.check(setting)
         if disabled and channel_id is None:
-            own = node.announcer.own_terms
+            own = node.announcer.own_policies
             own.clear_enabled(
                 list(own.settings if scope is None else node.channels.by_peer.get(NodeId(scope), {}))
             )
@@ -176,7 +176,7 @@ class ForwardHandlers(Handlers):
         return await self.maintenance()
 
     def _channel_policy(self, record: ChannelRecord) -> ChannelPolicy:
-        own = self._node.announcer.own_terms
+        own = self._node.announcer.own_policies
         now, channel = own.of(record), record.channel
         least_msat, most_msat = amounts_msat(record, now)
         return {

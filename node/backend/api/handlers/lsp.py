@@ -9,7 +9,7 @@ from node.backend.store.tables import LspPurchaseRow
 from node.errors import Invalid, Refused
 from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.lsps import lsps2, rpc
-from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderTerms
+from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderParams
 from node.schema.lsp import JitInvoiceInfo, LspOrderInfo
 
 STATES = (*(state.value for state in ChannelOrderState), "expired")
@@ -82,7 +82,7 @@ def order_info(order: ChannelOrder, channels: ChannelRegistry, now_s: float = 0.
     """`now_s`: without it, nothing counts as expired."""
     record = None if order.channel_id is None else channels.by_id.get(order.channel_id)
     funding = record.channel.funding if record is not None and order.state is ChannelOrderState.PAID else None
-    terms = order.terms
+    params = order.terms
     return {
         "order_id": order.order_id,
         "protocol": order.protocol,
@@ -91,7 +91,7 @@ def order_info(order: ChannelOrder, channels: ChannelRegistry, now_s: float = 0.
         "alias": format_scid(order.alias),
         "created_s": order.created_s,
         "expires_s": order.expires_s,
-        "payment_msat": terms.payment_msat if isinstance(terms, JitOrderTerms) else order.fee_msat,
+        "payment_msat": params.payment_msat if isinstance(params, JitOrderParams) else order.fee_msat,
         "fee_msat": order.fee_msat,
         "paid_msat": order.paid_msat,
         "channel_id": None if order.channel_id is None else order.channel_id.hex(),
