@@ -50,11 +50,11 @@ def verify(found: Macaroon, key: bytes, caller: CaveatContext) -> None:
     for caveat in found.caveats:
         text = caveat.decode(errors="replace")
         try:
-            objection = _objection(text, caller)
+            reason = _rejection_reason(text, caller)
         except ValueError:
-            objection = "cannot parse its argument"
-        if objection:
-            raise request_error(f'caveat "{text[:MAX_NAME_LENGTH]}" not satisfied: {objection}')
+            reason = "cannot parse its argument"
+        if reason:
+            raise request_error(f'caveat "{text[:MAX_NAME_LENGTH]}" not satisfied: {reason}')
 
 
 def _signed(key: bytes, name: bytes, caveats: tuple[bytes, ...]) -> bytes:
@@ -64,7 +64,7 @@ def _signed(key: bytes, name: bytes, caveats: tuple[bytes, ...]) -> bytes:
     return signature
 
 
-def _objection(caveat: str, caller: CaveatContext) -> str:
+def _rejection_reason(caveat: str, caller: CaveatContext) -> str:
     """Why the caveat is not satisfied; empty if it is. Raises ValueError."""
     condition, _, argument = caveat.partition(" ")
     match condition:

@@ -39,11 +39,11 @@ if TYPE_CHECKING:  # each command imports what its process runs, and nothing els
     from node.backend.backend import Backend
     from node.backend.store.store import Store
     from node.frontend.frontend import Frontend
-    from node.runtime.http.admin import Check, Complaints
+    from node.runtime.http.admin import Check, UnreadyReasons
     from node.runtime.metrics import Gather
     from node.standalone import BitcoindConnections
 
-    Part = tuple[Complaints, Gather]
+    Part = tuple[UnreadyReasons, Gather]
 
 T = TypeVar("T")
 
@@ -345,7 +345,10 @@ async def _backend(
     )
     watched.push_async_callback(servers.stop)
     lead_or_wait = partial(
-        lead, on_waiting=servers.stand_by, start_check=check_own_bitcoind, on_trouble=servers.database_trouble
+        lead,
+        on_waiting=servers.stand_by,
+        start_check=check_own_bitcoind,
+        on_database_error=servers.note_database_error,
     )
     leading = lead_or_wait(settings, runtime, store or open_store, standby=standby)
     try:
@@ -493,7 +496,7 @@ async def _watched(
     parts: "Sequence[Part]",
     check: "Check | None" = None,
     cluster: ClusterConfig | None = None,
-    waiting: "Complaints" = list,
+    waiting: "UnreadyReasons" = list,
 ) -> AsyncExitStack:
     """The admin listener, where one is wanted, until the stack is closed; `parts` may be added to."""
     stack = AsyncExitStack()
@@ -502,7 +505,7 @@ async def _watched(
         from node.runtime.membership.files import scrape_targets
         from node.runtime.metrics import registry
 
-        def complaints() -> list[str]:
+        def unready_reasons() -> list[str]:
             return (
                 [reason for ask, _ in parts for reason in ask()]
                 if parts
@@ -512,7 +515,7 @@ async def _watched(
         place = await stack.enter_async_context(
             admin(
                 address,
-                complaints,
+                unready_reasons,
                 registry(lambda: chain.from_iterable(gather() for _, gather in parts)),
                 check,
                 partial(scrape_targets, cluster.path) if cluster and cluster.is_managed else None,

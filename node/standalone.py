@@ -27,7 +27,7 @@ from node.runtime.http.client import HttpClient
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
 from node.runtime.standby import OnWaiting
-from node.runtime.start_obstacle import StartObstacle
+from node.runtime.start_obstacle import StartProblem
 from node.runtime.zmq_client import ZmqSubscriber
 
 START_TIMEOUT_S = 30.0
@@ -40,7 +40,7 @@ def chain_client(config: BitcoindConfig) -> tuple[ChainClient, HttpClient]:
     return BitcoindClient(rpc), http
 
 
-async def check_own_bitcoind(config: BackendConfig) -> list[StartObstacle]:
+async def check_own_bitcoind(config: BackendConfig) -> list[StartProblem]:
     """A `StartCheck` for a process that follows no chain."""
     client, http = chain_client(config.bitcoind)
     try:
@@ -91,7 +91,7 @@ async def lead(
     standby: bool,
     on_waiting: OnWaiting | None = None,
     start_check: StartCheck | None = None,
-    on_trouble: Callable[[str], None] | None = None,
+    on_database_error: Callable[[str], None] | None = None,
 ) -> Store:
     """Open the configured database, waiting for the lease on PostgreSQL. `opened` opens a local one. Raises Refused.
 
@@ -112,7 +112,7 @@ async def lead(
         standby=standby,
         on_waiting=on_waiting,
         start_check=start_check,
-        on_trouble=on_trouble,
+        on_database_error=on_database_error,
     )
 
 

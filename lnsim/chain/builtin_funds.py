@@ -21,11 +21,11 @@ Call = Callable[..., Awaitable[Any]]
 class BuiltinWalletTracker:
     """Derives the wallet's scripts from its descriptors. Every method raises CallFailed."""
 
-    def __init__(self, chain: Call, node: Call, complain: Callable[[str], None]) -> None:
+    def __init__(self, chain: Call, node: Call, report_violation: Callable[[str], None]) -> None:
         """`chain` and `node` each take the name of a call and its arguments."""
         self._chain = chain
         self._node = node
-        self._complain = complain
+        self._report_violation = report_violation
         self._counts: dict[str, int] = {}  # addresses, by descriptor
         self.scripts = set[bytes]()
 
@@ -54,7 +54,7 @@ class BuiltinWalletTracker:
         except CallFailed:
             if found_sat == shown_sat:  # nobody answered
                 raise
-            self._complain(
+            self._report_violation(
                 f"the wallet reports {shown_sat:,} sat, and its descriptors hold {found_sat:,} sat"
             )
         return found_sat

@@ -100,21 +100,28 @@ class ChainControl:
     async def follow_fees(self, schedule: Sequence[MarketFeerates]) -> None:
         await self._call(None, "setfeemarket", msgspec.to_builtins(list(schedule), str_keys=True))
 
-    def track_builtin(self, name: str, node: Call, complain: Callable[[str], None]) -> BuiltinWalletTracker:
+    def track_builtin(
+        self, name: str, node: Call, report_violation: Callable[[str], None]
+    ) -> BuiltinWalletTracker:
         """Track the node's built-in wallet from now on."""
         self.builtin[name] = BuiltinWalletTracker(
-            partial(self._call, None), node, lambda why: complain(f"{name}: {why}")
+            partial(self._call, None), node, lambda why: report_violation(f"{name}: {why}")
         )
         return self.builtin[name]
 
     async def fund_builtin(
-        self, name: str, node: Call, purse: tuple[int, int], payer: str, complain: Callable[[str], None]
+        self,
+        name: str,
+        node: Call,
+        purse: tuple[int, int],
+        payer: str,
+        report_violation: Callable[[str], None],
     ) -> None:
         """Fund a running node's built-in wallet in the next block.
 
         `purse`: the number of UTXOs, and the sat of each.
         """
-        funds = self.track_builtin(name, node, complain)
+        funds = self.track_builtin(name, node, report_violation)
         await self._call(payer, "sendmany", "", await funds.payments(*purse))
         await self.mine(1)
 

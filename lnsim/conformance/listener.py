@@ -124,9 +124,11 @@ class TappedSession(msgspec.Struct):
 class ConformanceChecker:
     """Checks the messages of all peers of one node. `complain` is called once for each violation."""
 
-    def __init__(self, complain: Callable[[str], None], forwards: ForwardChecker | None = None) -> None:
+    def __init__(
+        self, report_violation: Callable[[str], None], forwards: ForwardChecker | None = None
+    ) -> None:
         """`forwards`: the checker of forwards, if they are to be checked."""
-        self._complain = complain
+        self._report_violation = report_violation
         self._forwards = forwards
         self._sessions: dict[SessionName, TappedSession] = {}
         self._offers: dict[tuple[bytes, bytes], tuple[int, Offer]] = {}
@@ -216,7 +218,7 @@ class ConformanceChecker:
     def _report(self, channel_id: bytes, node_id: bytes, by: int, broken: str) -> None:
         self._close(channel_id)
         who = "the node" if by == US else f"peer {node_id.hex()[:8]}"
-        self._complain(f"BOLT 2, channel {channel_id.hex()[:8]}: {who} sent {broken}")
+        self._report_violation(f"BOLT 2, channel {channel_id.hex()[:8]}: {who} sent {broken}")
 
     def _rules(self, name: SessionName, node_id: bytes, by: int, message: Message) -> None:
         match message:

@@ -16,7 +16,7 @@ from lnsim.devnet.jobs import Job, parse_duration, plan_job
 from lnsim.devnet.logs import log_path, read_lines
 from lnsim.devnet.network import OPEN, POLL_S, SETTLE_S, KeptNetwork
 from lnsim.devnet.nodes import CHAIN, NetworkNode, check_name
-from lnsim.devnet.real_nodes import RESUMABLE, obstacle_to_keeping
+from lnsim.devnet.real_nodes import RESUMABLE, reason_not_to_keep
 from lnsim.devnet.status import EventLog, Json, NetworkObserver
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.process import ProcessFailed
@@ -396,8 +396,8 @@ class Controller:
     async def _snapshot(self, command: c.Save | c.Restore | c.Delete) -> Json:
         network, directory, name = self._network, self._network.directory, command.name
         if isinstance(command, c.Save):
-            if obstacle := obstacle_to_keeping(network.plan.topology):
-                raise Refused(obstacle)
+            if reason := reason_not_to_keep(network.plan.topology):
+                raise Refused(reason)
             directory.check_new_snapshot(name, replace=command.replace)
             network.save()
             await network.while_frozen(lambda: directory.save_snapshot(name))

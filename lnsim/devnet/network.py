@@ -37,7 +37,7 @@ from lnsim.scenario.background_graph import deltas, preload_graph
 from lnsim.scenario.clusters import other_processes, process_names
 from lnsim.scenario.model import DIRECT, OURS, PeersSpec, Scenario
 from lnsim.scenario.network import node_names, wallet_kind, wallets
-from lnsim.scenario.stage import MAX_COMPLAINTS, PeerGroup, fill_blocks
+from lnsim.scenario.stage import MAX_VIOLATIONS, PeerGroup, fill_blocks
 from lnsim.scenario.workloads import BACKEND, HUB
 from lnsim.stages.cluster.cpu_limits import CpuLimits
 from lnsim.stages.onion.needed import require_tor
@@ -142,7 +142,7 @@ class KeptNetwork:
         return ChainControl(rpc_calls(self.rpc_url, self.bitcoind.user, self.bitcoind.password))
 
     def say(self, kind: str, text: str) -> None:
-        if kind == "bad" and len(self.complaints) < MAX_COMPLAINTS:
+        if kind == "bad" and len(self.complaints) < MAX_VIOLATIONS:
             self.complaints.append(text)
         self._tell(kind, text)
 

@@ -62,8 +62,8 @@ def check_name(name: str, taken: Collection[str]) -> None:
 def check_plan(plan: Plan, *, is_kept: bool) -> None:
     """Of a new network. Raises Refused."""
     topology = scenario_of(plan).topology
-    if is_kept and (obstacle := real_nodes.obstacle_to_keeping(topology)):
-        raise Refused(f"--dir: {obstacle}")
+    if is_kept and (reason := real_nodes.reason_not_to_keep(topology)):
+        raise Refused(f"--dir: {reason}")
     taken = set(process_names(HUB, topology.cluster.frontends))
     for group, spec in topology.peers.items():
         if spec.implementation != OURS:

@@ -65,7 +65,7 @@ class KeptEclair(EclairDriver):
         return await super().command()
 
 
-def obstacle_to_keeping(topology: Topology) -> str:
+def reason_not_to_keep(topology: Topology) -> str:
     """Why this network could not be resumed, with the remedy; empty if it can."""
     for group, spec in topology.peers.items():
         if spec.implementation not in (OURS, *RESUMABLE):

@@ -27,7 +27,7 @@ PREMIUM_GROWTH, RBF_STEP = 1.3, 1.25
 DOUBT_BLOCKS = 24  # before its deadline: from here on the node bids below an estimate that it cannot afford
 
 
-class Obstacle(Enum):
+class MissReason(Enum):
     """What no node can prevent. The manual has a row for each, by this name."""
 
     FEE_PIN = "Pinning by fee"
@@ -73,7 +73,7 @@ class BlockChances:
         for entry in block.mempool:
             self._mempool.add(entry.tx, entry.fee_sat, 0, 0, 0)
 
-    def close(self, peer: OpponentPeer, htlc_sats: Collection[int]) -> Obstacle | None:
+    def close(self, peer: OpponentPeer, htlc_sats: Collection[int]) -> MissReason | None:
         """For any commitment of the channel, with these HTLCs at stake."""
         feerate = self._block.sat_per_vbyte
         own = [c for c in peer.commitments.values() if not c.is_opponents and self._is_unspent(c.funding)][-1]
@@ -81,9 +81,9 @@ class BlockChances:
             return self._close_without_anchors(own)
         cap_sat, market_sat = _cpfp_cap_sat(htlc_sats, feerate), package_vbytes(own) * feerate
         if MARGIN * market_sat > cap_sat:
-            return Obstacle.FEE_SPIKE
-        obstacles = [self._pay(market_sat, evicted, cap_sat) for evicted in self._ways_to_close(peer, own)]
-        return None if None in obstacles else next(iter(obstacles), Obstacle.CLUSTER_PIN)
+            return MissReason.FEE_SPIKE
+        miss_reasons = [self._pay(market_sat, evicted, cap_sat) for evicted in self._ways_to_close(peer, own)]
+        return None if None in miss_reasons else next(iter(miss_reasons), MissReason.CLUSTER_PIN)
 
     def can_bump(self, peer: OpponentPeer, commitment: Commitment, htlc_sats: Collection[int]) -> bool:
         """Whether CPFP gets this commitment of the mempool to the block's feerate, and to the estimate."""
@@ -100,7 +100,7 @@ class BlockChances:
         *,
         has_anchors: bool = True,
         others: Collection[Outpoint] = (),
-    ) -> Obstacle | None:
+    ) -> MissReason | None:
         """For a spend of a confirmed output. `own`: the node's commitment, if that takes an HTLC transaction.
 
         Of `others` that the node can claim, those that the same rival spends may share its price.
@@ -109,23 +109,23 @@ class BlockChances:
         spender = mempool.spenders.get(outpoint)
         rival = spender if spender in self._chain.opponent_txids else None
         if own is not None and not has_anchors:
-            return Obstacle.NO_ANCHORS if rival or own.feerate_per_kw < 250 * feerate else None
+            return MissReason.NO_ANCHORS if rival or own.feerate_per_kw < 250 * feerate else None
         is_last = deadline_height - self._block.height < LAST_BLOCKS - 2  # the node leaves two for a reorg
         share = LAST_CAP_SHARE if is_last else CAP_SHARE
         batch = {outpoint, *(other for other in others if rival and mempool.spenders.get(other) == rival)}
         alone = self._claim({outpoint}, share, rival, needs_wallet=own is not None)
-        if alone is Obstacle.FEE_SPIKE:  # it adds nothing to a batch
+        if alone is MissReason.FEE_SPIKE:  # it adds nothing to a batch
             return alone
         return alone if self._claim(batch, share, rival, needs_wallet=own is not None) else None
 
     def _claim(
         self, outpoints: Collection[Outpoint], cap_share: float, rival: bytes | None, *, needs_wallet: bool
-    ) -> Obstacle | None:
+    ) -> MissReason | None:
         mempool, feerate = self._mempool, self._block.sat_per_vbyte
         cap_sat = cap_share * sum(self._chain.output(outpoint).sat for outpoint in outpoints)
         vbytes = len(outpoints) * (HTLC_TX_VBYTES if needs_wallet else CLAIM_VBYTES)
         if MARGIN * vbytes * feerate > cap_sat:
-            return Obstacle.FEE_SPIKE
+            return MissReason.FEE_SPIKE
         evicted = mempool.with_descendants([rival] if rival else [])
         # a replacement also needs the higher feerate
         larger_sat = (
@@ -134,13 +134,13 @@ class BlockChances:
         if needs_wallet:
             return self._pay(vbytes * feerate + larger_sat, evicted, cap_sat)
         price_sat = vbytes * feerate + larger_sat + self._fees(evicted)
-        return Obstacle.FEE_PIN if MARGIN * price_sat > cap_sat else None
+        return MissReason.FEE_PIN if MARGIN * price_sat > cap_sat else None
 
-    def _close_without_anchors(self, own: Commitment) -> Obstacle | None:
+    def _close_without_anchors(self, own: Commitment) -> MissReason | None:
         """Its fee is fixed, so any other spend of the funding may keep it out."""
         is_in_the_way = self._mempool.spenders.get(own.funding, own.txid) != own.txid
         is_low = own.feerate_per_kw < 250 * self._block.sat_per_vbyte
-        return Obstacle.NO_ANCHORS if is_in_the_way or is_low else None
+        return MissReason.NO_ANCHORS if is_in_the_way or is_low else None
 
     def _ways_to_close(self, peer: OpponentPeer, own: Commitment) -> Iterator[set[bytes]]:
         """What each way would evict: CPFP on the commitment in the mempool, or package RBF with the node's own."""
@@ -169,9 +169,9 @@ class BlockChances:
         ):
             yield set()
 
-    def _pay(self, market_sat: float, evicted: set[bytes], cap_sat: float) -> Obstacle | None:
+    def _pay(self, market_sat: float, evicted: set[bytes], cap_sat: float) -> MissReason | None:
         """Whether a UTXO pays for it within the cap, with all that has to be evicted to free that UTXO."""
-        mempool, obstacle = self._mempool, Obstacle.POOR_WALLET
+        mempool, miss_reason = self._mempool, MissReason.POOR_WALLET
         for outpoint, sat in self._utxos():
             holder = mempool.spenders.get(outpoint)
             price_sat = market_sat + self._fees(
@@ -179,10 +179,10 @@ class BlockChances:
             )
             price_sat += SELF_PAYMENT_VBYTES * self._block.sat_per_vbyte if holder else 0
             if MARGIN * price_sat > cap_sat:
-                obstacle = Obstacle.FEE_PIN
+                miss_reason = MissReason.FEE_PIN
             elif MARGIN * (price_sat + self._reserve_sat) <= sat:
                 return None
-        return obstacle
+        return miss_reason
 
     def _fees(self, txids: set[bytes]) -> int:
         """Without the node's own bids for a close, which a replacement raises and does not pay twice."""

@@ -19,7 +19,7 @@ from lnsim.opponent.chances import (
     MARGIN,
     MAX_SAT_PER_VBYTE,
     BlockChances,
-    Obstacle,
+    MissReason,
     is_misled,
     package_vbytes,
 )
@@ -62,10 +62,10 @@ class Forward(Struct, frozen=True, kw_only=True):
 class Loss(Struct, frozen=True):
     sat: int
     description: str
-    excuse: Obstacle | None
+    excuse: MissReason | None
 
 
-Chances = dict[int, Obstacle | None]  # by height
+Chances = dict[int, MissReason | None]  # by height
 
 
 class EconomicCheck:
@@ -257,8 +257,10 @@ class EconomicCheck:
         race_height = (
             max(expiry_height, self._chain.heights[closed.txid] + 1) if closed else self._chain.height
         )
-        in_time = {height: obstacle for height, obstacle in incoming.items() if height < expiry_height}
-        race = _missed({height: obstacle for height, obstacle in incoming.items() if height >= race_height})
+        in_time = {height: miss_reason for height, miss_reason in incoming.items() if height < expiry_height}
+        race = _missed(
+            {height: miss_reason for height, miss_reason in incoming.items() if height >= race_height}
+        )
         if _htlc_of(self._final_commitment(forward.source), forward) is None:
             race = []  # the node has failed it upstream, so only the blocks before that count
         text = f"the node lost a forward of {forward.sat:,} sat that expired at {expiry_height}"
@@ -304,26 +306,26 @@ class EconomicCheck:
                     == (forward.source, forward.target, forward.incoming_expiry_height)
                     and (peer is forward.target) == (self._known_height(other) >= block.height)
                 ]
-                obstacle = Obstacle.DOWNTIME if is_held_back else self._interrupted(block)
-                obstacle = obstacle or self._in(block).close(peer, at_stake)
+                miss_reason = MissReason.DOWNTIME if is_held_back else self._interrupted(block)
+                miss_reason = miss_reason or self._in(block).close(peer, at_stake)
                 vbytes = package_vbytes(self._final_commitment(peer))
-                if obstacle or not is_misled(block, sum(at_stake), vbytes, deadline_height, LAST_BLOCKS):
-                    chances[block.height] = obstacle
+                if miss_reason or not is_misled(block, sum(at_stake), vbytes, deadline_height, LAST_BLOCKS):
+                    chances[block.height] = miss_reason
             elif (
                 block.height > closed_height
                 and commitment
                 and htlc
                 and self._is_open(htlc.spendable.outpoint, block)
             ):
-                obstacle = self._interrupted(block) or self._in(block).claim(
+                miss_reason = self._interrupted(block) or self._in(block).claim(
                     htlc.spendable.outpoint,
                     forward.incoming_expiry_height,
                     None if commitment.is_opponents else commitment,
                     has_anchors=peer.channel.form.needs_fee_input,
                     others=self._owed_outputs(peer, commitment, block) if peer is forward.source else (),
                 )
-                if obstacle or not is_misled(block, forward.sat, HTLC_TX_VBYTES, deadline_height):
-                    chances[block.height] = obstacle
+                if miss_reason or not is_misled(block, forward.sat, HTLC_TX_VBYTES, deadline_height):
+                    chances[block.height] = miss_reason
         return chances
 
     def _owed_outputs(self, peer: OpponentPeer, commitment: Commitment, block: MinedBlock) -> list[Outpoint]:
@@ -389,10 +391,10 @@ class EconomicCheck:
             self._chain, block, self._commitments.keys(), RESERVE_VBYTES * len(self._forwards)
         )
 
-    def _interrupted(self, block: MinedBlock) -> Obstacle | None:
+    def _interrupted(self, block: MinedBlock) -> MissReason | None:
         if block.height in self._down_heights:
-            return Obstacle.DOWNTIME
-        return Obstacle.CYCLING if block.evicted_late else None
+            return MissReason.DOWNTIME
+        return MissReason.CYCLING if block.evicted_late else None
 
     def _is_open(self, outpoint: Outpoint, block: MinedBlock) -> bool:
         """Whether no earlier block has spent it."""
@@ -405,12 +407,12 @@ def _htlc_of(commitment: Commitment, forward: Forward) -> HtlcOutput | None:
 
 
 def _missed(chances: Chances) -> list[int]:
-    return [height for height, obstacle in chances.items() if obstacle is None]
+    return [height for height, miss_reason in chances.items() if miss_reason is None]
 
 
 def _excused(sat: int, text: str, chances: Chances) -> Loss:
     """A loss that nothing explains is a violation."""
-    obstacles = Counter(obstacle for obstacle in chances.values() if obstacle is not None)
-    if not obstacles:
+    miss_reasons = Counter(miss_reason for miss_reason in chances.values() if miss_reason is not None)
+    if not miss_reasons:
         return Loss(sat, f"{text}, and nothing kept the node out of a block", None)
-    return Loss(sat, text, obstacles.most_common(1)[0][0])
+    return Loss(sat, text, miss_reasons.most_common(1)[0][0])

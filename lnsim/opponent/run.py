@@ -118,7 +118,7 @@ class _Run:
         self._down_heights: set[int] = set()
         self._outage = ExitStack()
         self._outage_end_height = 0
-        self._log_check = ErrorLogChecker(world.complain, tuple)
+        self._log_check = ErrorLogChecker(world.report_violation, tuple)
         self._log_check.is_silent = True
 
     async def play(self) -> RunOutcome:

@@ -234,7 +234,7 @@ def notable(comparison: RunComparison) -> list[MetricDifference]:
 
 
 def _typical(runs: Sequence[RunResult]) -> RunResult:
-    return replace(runs[0], complaints=[complaint for run in runs for complaint in run.complaints])
+    return replace(runs[0], complaints=[violation for run in runs for violation in run.complaints])
 
 
 def _broken(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> list[str]:

@@ -48,7 +48,7 @@ def render(result: RunResult) -> str:
     body = [
         _head(result),
         _checks(result),
-        _complaints(result.complaints),
+        _violations_section(result.complaints),
         _warnings(result.warnings),
         table("Summary", (), [cells([label]) + cells([text], kind="words") for label, text in facts(result)]),
         table("Latency", ("", *LATENCY_COLUMNS), [cells(row) for row in latencies(result)]),
@@ -230,8 +230,8 @@ def _first_rows(title: str, head: Iterable[str], rows: Sequence[Iterable[str]]) 
     return table(title, head, [cells(row) for row in rows[:MAX_ROWS]]) + more
 
 
-def _complaints(complaints: Iterable[str]) -> str:
-    items = "".join(f"<li>{escape(complaint)}</li>" for complaint in complaints)
+def _violations_section(violations: Iterable[str]) -> str:
+    items = "".join(f"<li>{escape(violation)}</li>" for violation in violations)
     return f'<div class="complaints"><h3>Errors</h3><ul class="plain">{items}</ul></div>' if items else ""
 
 

@@ -34,7 +34,7 @@ def render(result: RunResult) -> RenderableType:
     if checks.row_count:
         parts.append(checks)
     parts += [_invariants(result.invariants)] if result.invariants and are_ours else []
-    parts += [Text(f"! {complaint}", BAD) for complaint in result.complaints]
+    parts += [Text(f"! {violation}", BAD) for violation in result.complaints]
     parts += [Text(f"! {warning}", ODD) for warning in result.warnings]
     parts += _facts(result)
     parts += _table(("latency", *LATENCY_COLUMNS), latencies(result))

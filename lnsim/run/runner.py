@@ -104,7 +104,7 @@ class ScenarioRun:
         self._first_block: int | None = None  # of the balance checks; None: as far back as a reorg may go
         self._origin = origin
         self._say = say
-        self._complaints: list[str] = []
+        self._violations: list[str] = []
         self._checks: list[Check] = []
         self._warnings: list[str] = []
         self._clock = clock
@@ -132,8 +132,8 @@ class ScenarioRun:
             builder = await self._build()
             await self._middle(builder.opened, timeline)
         except (CallFailed, ProcessFailed, ScriptFailed, TimeoutError) as failure:
-            self._complaints.append(f"{self.phase}: {str(failure) or type(failure).__name__}")
-            self._say("bad", self._complaints[-1])
+            self._violations.append(f"{self.phase}: {str(failure) or type(failure).__name__}")
+            self._say("bad", self._violations[-1])
             if self.phase == "running":
                 self._lasted_s = self._clock.now_s()
         except EndedEarly as early:
@@ -144,18 +144,18 @@ class ScenarioRun:
             if self.context is not None:
                 self.context.ledger.give_up_unanswered()
             await self.stage.stop()
-        self._complaints[:0] = self.stage.complaints  # what was noticed as it happened is nearest the cause
+        self._violations[:0] = self.stage.complaints  # what was noticed as it happened is nearest the cause
         left = self.stage.left_over()
         self._checks.append(Check("no process left behind", left == 0))
         if left:
-            self._complaints.append(f"{left} processes left behind")
+            self._violations.append(f"{left} processes left behind")
         self.phase = "done"
         return self._result(asyncio.get_running_loop().time() - began_s)
 
     def aborted_result(self, why: str) -> RunResult:
         """The result of a run that was cut short. Its final balances are unknown."""
         self.phase = "done"
-        self._complaints += [*self.stage.complaints, why]
+        self._violations += [*self.stage.complaints, why]
         self._lasted_s = min(self._lasted_s, self._clock.now_s())
         return self._result(self._clock.now_s())
 
@@ -275,10 +275,10 @@ class ScenarioRun:
         given_up: int,
         *more: Found,
     ) -> None:
-        self._checks, complaints = await check(self.stage, ledger, before, after, given_up, *more)
+        self._checks, violations = await check(self.stage, ledger, before, after, given_up, *more)
         if self._origin.mode != "world":
             self._checks = [each for each in self._checks if each.text not in (AGREEMENT, NO_LEAK)]
-        self._complaints += complaints
+        self._violations += violations
 
     async def _seen_inside(self, ledger: ExpectedBalances, after: balances.BalanceSnapshot) -> list[Found]:
         """The invariants that only a world can check."""
@@ -404,7 +404,7 @@ class ScenarioRun:
             histograms=recorder.snapshot().histograms,
             expectations=expectations,
             invariants=self._checks,
-            complaints=self._complaints,
+            complaints=self._violations,
             warnings=[
                 *self._warnings,
                 *([limited] if limited else []),

@@ -12,7 +12,7 @@ import msgspec
 from lnsim.chain.fee_market import MAX_BLOCKS
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import (
-    cluster_complaints,
+    cluster_errors,
     cluster_only,
     clustered,
     other_processes,
@@ -28,15 +28,15 @@ from lnsim.scenario.model import (
     OURS,
     BetweenSpec,
     ChannelsSpec,
-    Complaints,
+    FieldErrors,
     Limits,
     PeersSpec,
     Scenario,
     Topology,
 )
 from lnsim.scenario.network import SHAPES, edges, killable_peers, pairs_of, wallet_kind, wallets
-from lnsim.scenario.policies import policy_complaints
-from lnsim.scenario.running import as_groups, running_complaints
+from lnsim.scenario.policies import policy_errors
+from lnsim.scenario.running import as_groups, running_errors
 from lnsim.scenario.scopes import WARMUP, end_s, name_of
 from lnsim.scenario.script import load_script
 from lnsim.scenario.values import example
@@ -53,7 +53,7 @@ from tor.config import HealthCheckConfig, OnionServiceConfig
 MAX_TOTAL_SAT = 70_000_000_000
 MAX_COINS_SAT = 10 * MAX_TOTAL_SAT  # of all wallets: the coinbases of the first 140 blocks
 MAX_WALLET_SAT = 2_000_000_000
-MAX_COMPLAINTS = 10  # per file: fixing these may fix others
+MAX_ERRORS = 10  # per file: fixing these may fix others
 MAX_SKIPPED_DAYS = 730  # a world begins in 2023, and the chain takes no block from the real future
 MODES = ("cluster", "world")
 CHANNEL_TYPES = ("anchors", "static_remotekey", "zero_fee_commitments")
@@ -82,29 +82,29 @@ OURS_OF_TOR = frozenset(
 
 def check(scenario: Scenario) -> None:
     """Raises Refused with field paths: the topology's first error, or else one per workload and expectation."""
-    for path, complaint in running_complaints(scenario) if scenario.topology.nodes else _topology(scenario):
-        raise Refused(f"{path}: {complaint}")
+    for path, error_text in running_errors(scenario) if scenario.topology.nodes else _topology(scenario):
+        raise Refused(f"{path}: {error_text}")
     check_workloads(scenario)
 
 
 def check_workloads(scenario: Scenario) -> None:
     """As `check`, for a topology that is known to be valid."""
-    if lines := [f"{path}: {complaint}" for path, complaint in _lines(scenario)]:
-        raise Refused("\n".join(lines[:MAX_COMPLAINTS]))
+    if lines := [f"{path}: {error_text}" for path, error_text in _lines(scenario)]:
+        raise Refused("\n".join(lines[:MAX_ERRORS]))
 
 
-def _lines(scenario: Scenario) -> Complaints:
+def _lines(scenario: Scenario) -> FieldErrors:
     """Only a workload's first error is reported, since it may make other fields look wrong too."""
     grouped = as_groups(scenario)
     names = {WARMUP.rstrip(".")} if scenario.warmup_s else set[str]()
     if scenario.warmup_s >= scenario.duration_s:
         yield "warmup_s", f"{scenario.warmup_s:g} s leaves nothing to measure; use less than duration_s"
     for number, workload in enumerate(scenario.workloads):
-        for field, complaint in islice(chain(_workload(workload, grouped), _names(workload, names)), 1):
-            yield f"workloads[{number}].{field}", complaint
+        for field, error_text in islice(chain(_workload(workload, grouped), _names(workload, names)), 1):
+            yield f"workloads[{number}].{field}", error_text
     for number, line in enumerate(scenario.expect):
-        if complaint := _expectation(line, scenario):
-            yield f"expect[{number}]", complaint
+        if error_text := _expectation(line, scenario):
+            yield f"expect[{number}]", error_text
 
 
 def _expectation(line: str, scenario: Scenario) -> str:
@@ -125,13 +125,13 @@ def _expectation(line: str, scenario: Scenario) -> str:
     )
 
 
-def _topology(scenario: Scenario) -> Complaints:
+def _topology(scenario: Scenario) -> FieldErrors:
     topology = scenario.topology
     if not scenario.modes or not set(scenario.modes) <= set(MODES):
         yield "modes", f"a list of {' and '.join(MODES)}"
     for number, between in enumerate(topology.channels):
-        for field, complaint in _between(between, scenario):
-            yield f"topology.channels[{number}].{field}", complaint
+        for field, error_text in _between(between, scenario):
+            yield f"topology.channels[{number}].{field}", error_text
     for name, spec in topology.peers.items():
         path = f"topology.peers.{name}"
         if not name.isidentifier() or name in (wl.HUB, wl.BACKEND, wl.ANY_FRONTEND, *frontends(scenario)):
@@ -150,10 +150,10 @@ def _topology(scenario: Scenario) -> Complaints:
         if spec.implementation != OURS:
             yield from _neighbour(path, spec, scenario)
         yield from _peer_settings(path, spec)
-    yield from cluster_complaints(scenario)
+    yield from cluster_errors(scenario)
     yield from _balances(scenario)
-    yield from supply_complaints(topology)
-    yield from policy_complaints(topology)
+    yield from supply_errors(topology)
+    yield from policy_errors(topology)
     if topology.graph is not None and bool(topology.graph.file) == bool(topology.graph.channels):
         yield "topology.graph", "either channels (to generate) or file"
     if topology.chain.bitcoind:
@@ -174,7 +174,7 @@ def _topology(scenario: Scenario) -> Complaints:
         yield from _settings("topology.cluster.tor.check", cluster.tor.check, HealthCheckConfig)
 
 
-def supply_complaints(topology: Topology) -> Complaints:
+def supply_errors(topology: Topology) -> FieldErrors:
     """A regtest chain has only so many coins."""
     groups = topology.peers.values()
     star_sat = sum(it.count * it.channels.each * it.channels.capacity_sat for it in groups if it.channels)
@@ -187,7 +187,7 @@ def supply_complaints(topology: Topology) -> Complaints:
         yield "topology.channels", f"{too_much}; use fewer or smaller channels"
 
 
-def _balances(scenario: Scenario) -> Complaints:
+def _balances(scenario: Scenario) -> FieldErrors:
     """The opener of a channel pays its first commitment's fee out of what it keeps."""
     topology = scenario.topology
     specs: dict[str, ChannelsSpec | BetweenSpec] = {
@@ -211,7 +211,7 @@ def _balances(scenario: Scenario) -> Complaints:
             yield f"{path}.balance", f"{short}; lower balance or raise capacity_sat"
 
 
-def _peer_settings(path: str, spec: PeersSpec) -> Complaints:
+def _peer_settings(path: str, spec: PeersSpec) -> FieldErrors:
     if spec.latency_s and (spec.implementation != OURS or spec.frontends):
         yield f"{path}.latency_s", f"only for peers that run {OURS} without frontends; leave it out"
     for field, settings, kind in (
@@ -223,7 +223,7 @@ def _peer_settings(path: str, spec: PeersSpec) -> Complaints:
         yield from _settings(f"{path}.{field}", settings, kind)
 
 
-def _wallet(scenario: Scenario) -> Complaints:
+def _wallet(scenario: Scenario) -> FieldErrors:
     if (kind := scenario.topology.cluster.wallet_kind) is not None:
         yield from _one_of("topology.cluster.wallet_kind", kind, WALLET_KINDS)
     wallet = scenario.topology.cluster.wallet
@@ -236,7 +236,7 @@ def _wallet(scenario: Scenario) -> Complaints:
         yield "topology.cluster.wallet", f"holds {total_sat:,} sat; it needs {limits}"
 
 
-def _neighbour(path: str, spec: PeersSpec, scenario: Scenario) -> Complaints:
+def _neighbour(path: str, spec: PeersSpec, scenario: Scenario) -> FieldErrors:
     """A group whose nodes are not ours."""
     if spec.implementation not in IMPLEMENTATIONS:
         yield f"{path}.implementation", f"one of {', '.join(IMPLEMENTATIONS)}"
@@ -247,7 +247,7 @@ def _neighbour(path: str, spec: PeersSpec, scenario: Scenario) -> Complaints:
     yield from cluster_only(scenario, f"there is {spec.implementation}", "runs only this implementation")
 
 
-def _bitcoind(scenario: Scenario) -> Complaints:
+def _bitcoind(scenario: Scenario) -> FieldErrors:
     """The settings that a real bitcoind does not support."""
     yield from cluster_only(scenario, "topology.chain.bitcoind is set", "has no real bitcoind")
     if scenario.topology.chain.min_feerate_per_kw is not None:
@@ -258,7 +258,7 @@ def _bitcoind(scenario: Scenario) -> Complaints:
             yield f"workloads[{number}].run", f"a real bitcoind estimates fees by itself; leave {tag} out"
 
 
-def _between(spec: BetweenSpec, scenario: Scenario) -> Complaints:
+def _between(spec: BetweenSpec, scenario: Scenario) -> FieldErrors:
     known = (wl.HUB, *scenario.topology.peers)
     if strangers := [name for name in spec.of if name not in known]:
         yield "of", f'"{strangers[0]}" is not a group; use one of {", ".join(known)}'
@@ -279,7 +279,7 @@ def _between(spec: BetweenSpec, scenario: Scenario) -> Complaints:
 
 def _settings(
     path: str, settings: dict[str, Any], kind: type[Any], ours: AbstractSet[str] = frozenset()
-) -> Complaints:
+) -> FieldErrors:
     for key in sorted(ours & set(settings)):
         yield f"{path}.{key}", "is set by the run itself"
     try:
@@ -296,7 +296,7 @@ def located(error: msgspec.ValidationError, within: str = "") -> tuple[str, str]
     return message, within + where.rstrip("`")
 
 
-def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
+def _workload(workload: wl.Workload, scenario: Scenario) -> FieldErrors:
     if workload.start_s >= scenario.duration_s:
         yield "start_s", f"has to be before the end of the scenario at {scenario.duration_s:g} s"
     match workload:
@@ -360,7 +360,7 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> Complaints:
             assert_never(workload)
 
 
-def _recurring(workload: wl.ChannelChurn | wl.Growth | wl.SkipTime, scenario: Scenario) -> Complaints:
+def _recurring(workload: wl.ChannelChurn | wl.Growth | wl.SkipTime, scenario: Scenario) -> FieldErrors:
     if isinstance(workload, wl.SkipTime):
         yield from _world_only("run", "skip_time", scenario)
         skips = ceil((scenario.duration_s - workload.start_s) / (workload.every_s or scenario.duration_s))
@@ -377,7 +377,7 @@ def _recurring(workload: wl.ChannelChurn | wl.Growth | wl.SkipTime, scenario: Sc
         yield "run", "at most one growth in a scenario"
 
 
-def _flood(workload: wl.GossipStorm | wl.OnionFlood, scenario: Scenario) -> Complaints:
+def _flood(workload: wl.GossipStorm | wl.OnionFlood, scenario: Scenario) -> FieldErrors:
     yield from _group(workload.group, scenario, light=True)
     if isinstance(workload, wl.OnionFlood):
         yield from _ways(workload.ways, wl.OnionFlood(group="").ways)
@@ -388,7 +388,7 @@ def _flood(workload: wl.GossipStorm | wl.OnionFlood, scenario: Scenario) -> Comp
         yield "invalid", "duplicate and invalid together are at most 1"
 
 
-def _disk_or_clock(workload: wl.HostFault, scenario: Scenario) -> Complaints:
+def _disk_or_clock(workload: wl.HostFault, scenario: Scenario) -> FieldErrors:
     if not isinstance(workload, wl.DatabaseAway):
         yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
     elif workload.freezes:
@@ -404,7 +404,7 @@ def _disk_or_clock(workload: wl.HostFault, scenario: Scenario) -> Complaints:
         )
 
 
-def _host_fault(workload: wl.BitcoindFault | wl.DataLoss | wl.HostFault, scenario: Scenario) -> Complaints:
+def _host_fault(workload: wl.BitcoindFault | wl.DataLoss | wl.HostFault, scenario: Scenario) -> FieldErrors:
     if isinstance(workload, wl.HostFault):
         yield from _disk_or_clock(workload, scenario)
         return
@@ -429,7 +429,7 @@ def _host_fault(workload: wl.BitcoindFault | wl.DataLoss | wl.HostFault, scenari
             yield "run", "at most one data_loss in a scenario"
 
 
-def _of_peers(workload: wl.InvalidHtlcs | wl.PeerOffline | wl.Withdraw, scenario: Scenario) -> Complaints:
+def _of_peers(workload: wl.InvalidHtlcs | wl.PeerOffline | wl.Withdraw, scenario: Scenario) -> FieldErrors:
     yield from _group(workload.group, scenario, light=False)
     yield from _simulated("group", (workload.group,), scenario)
     if isinstance(workload, wl.InvalidHtlcs):
@@ -443,7 +443,7 @@ def _of_peers(workload: wl.InvalidHtlcs | wl.PeerOffline | wl.Withdraw, scenario
 def _on_chain(
     workload: wl.FeeMarket | wl.Deposit | wl.Open | wl.MigrateWallet | wl.Splice | wl.DualOpen,
     scenario: Scenario,
-) -> Complaints:
+) -> FieldErrors:
     if isinstance(workload, wl.FeeMarket):
         yield from _fee_market(workload, scenario)
         return
@@ -462,7 +462,7 @@ def _on_chain(
             yield "capacity_sat", "an external wallet has to be told an amount; name one"
 
 
-def _negotiated(workload: wl.Splice | wl.DualOpen, scenario: Scenario) -> Complaints:
+def _negotiated(workload: wl.Splice | wl.DualOpen, scenario: Scenario) -> FieldErrors:
     is_splice = isinstance(workload, wl.Splice)
     yield from _group(workload.group, scenario, light=False)
     yield from _simulated("group", (workload.group,), scenario)
@@ -498,7 +498,7 @@ def _negotiated(workload: wl.Splice | wl.DualOpen, scenario: Scenario) -> Compla
             yield "amount_sat", "the smaller amount first"
 
 
-def _fee_market(workload: wl.FeeMarket, scenario: Scenario) -> Complaints:
+def _fee_market(workload: wl.FeeMarket, scenario: Scenario) -> FieldErrors:
     blocks = [block for block, _ in workload.trace]
     if blocks[:1] != [0] or blocks[-1] > MAX_BLOCKS or any(a >= b for a, b in pairwise(blocks)):
         yield "trace", f"has the blocks {blocks}; begin with 0, and let them rise to at most {MAX_BLOCKS:,}"
@@ -506,7 +506,7 @@ def _fee_market(workload: wl.FeeMarket, scenario: Scenario) -> Complaints:
         yield "run", "fee_market and fee_spike both set the fees; put the spike into the trace"
 
 
-def _provoking(workload: wl.PeerHabit | wl.EdgeCases, scenario: Scenario) -> Complaints:
+def _provoking(workload: wl.PeerHabit | wl.EdgeCases, scenario: Scenario) -> FieldErrors:
     yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
     yield from _group(workload.group, scenario, light=False)
     yield from _simulated("group", (workload.group,), scenario)
@@ -517,7 +517,7 @@ def _provoking(workload: wl.PeerHabit | wl.EdgeCases, scenario: Scenario) -> Com
         yield from _one_of("message", workload.message, wl.STALLS)
 
 
-def _edge_cases(workload: wl.EdgeCases, scenario: Scenario) -> Complaints:
+def _edge_cases(workload: wl.EdgeCases, scenario: Scenario) -> FieldErrors:
     topology = scenario.topology
     group = topology.peers[workload.group]
     if group.count < 2 or not (group.channels and group.channels.each == 1 and group.channels.announce):
@@ -540,7 +540,7 @@ def _edge_cases(workload: wl.EdgeCases, scenario: Scenario) -> Complaints:
             yield "areas", "the hub has to sell channels; set lsps1 and lsps2 in topology.cluster.backend.lsp"
 
 
-def _wallets(workload: wl.Wallets, scenario: Scenario) -> Complaints:
+def _wallets(workload: wl.Wallets, scenario: Scenario) -> FieldErrors:
     yield from _group(workload.group, scenario, light=False)
     yield from _simulated("group", (workload.group,), scenario)
     yield from _payers("payers", workload.payers, scenario)
@@ -554,12 +554,12 @@ def _wallets(workload: wl.Wallets, scenario: Scenario) -> Complaints:
         yield "amount_msat", "the smaller amount first"
 
 
-def _world_only(field: str, what: str, scenario: Scenario) -> Complaints:
+def _world_only(field: str, what: str, scenario: Scenario) -> FieldErrors:
     if scenario.modes != ("world",):
         yield field, f"{what} exists in world mode only; write `modes: [world]`"
 
 
-def _one_of(field: str, value: str, known: tuple[str, ...]) -> Complaints:
+def _one_of(field: str, value: str, known: tuple[str, ...]) -> FieldErrors:
     if value not in known:
         yield field, f'"{value}" is not one of {", ".join(known)}'
 
@@ -572,7 +572,7 @@ def _exposed(workload: wl.Kill | wl.Restart | wl.Pause, scenario: Scenario) -> t
     return (wl.ANY_FRONTEND, *backends, *frontends(scenario), *other_processes(topology), *peers)
 
 
-def _simulated(field: str, groups: tuple[str, ...], scenario: Scenario) -> Complaints:
+def _simulated(field: str, groups: tuple[str, ...], scenario: Scenario) -> FieldErrors:
     """Require simulated peers, for workloads that need code inside the peer's process and not only its API."""
     yield from _ours(field, groups, scenario)
     for name in groups:
@@ -583,7 +583,7 @@ def _simulated(field: str, groups: tuple[str, ...], scenario: Scenario) -> Compl
             )
 
 
-def _stages(workload: wl.Payments, scenario: Scenario) -> Complaints:
+def _stages(workload: wl.Payments, scenario: Scenario) -> FieldErrors:
     if workload.users is not None:
         yield "users", "stages set a rate; leave users out"
     if workload.duration_s is not None or workload.ramp_s:
@@ -592,7 +592,7 @@ def _stages(workload: wl.Payments, scenario: Scenario) -> Complaints:
         yield "stages", f"they end at {until_s:g} s, and the scenario at {scenario.duration_s:g} s"
 
 
-def _names(workload: wl.Workload, taken: set[str]) -> Complaints:
+def _names(workload: wl.Workload, taken: set[str]) -> FieldErrors:
     """Check the names of a workload and its stages, which are the prefixes of metrics."""
     if not isinstance(workload, wl.Payments | wl.Script):
         return
@@ -606,7 +606,7 @@ def _names(workload: wl.Workload, taken: set[str]) -> Complaints:
 
 def _ours(
     field: str, groups: Iterable[str], scenario: Scenario, able: AbstractSet[str] = frozenset({OURS})
-) -> Complaints:
+) -> FieldErrors:
     """Require groups whose implementation is in `able`; by default only ours."""
     for name in groups:
         spec = scenario.topology.peers.get(name)
@@ -617,7 +617,7 @@ def _ours(
             )
 
 
-def _by_force(workload: wl.ByForce, scenario: Scenario) -> Complaints:
+def _by_force(workload: wl.ByForce, scenario: Scenario) -> FieldErrors:
     yield from _group(workload.group, scenario, light=False)
     if not isinstance(workload, wl.ForceClose):
         yield from _simulated("group", (workload.group,), scenario)
@@ -654,12 +654,12 @@ def _by_force(workload: wl.ByForce, scenario: Scenario) -> Complaints:
         )
 
 
-def _ways(ways: tuple[str, ...], known: tuple[str, ...]) -> Complaints:
+def _ways(ways: tuple[str, ...], known: tuple[str, ...]) -> FieldErrors:
     if not ways or not set(ways) <= set(known):
         yield "ways", f"a list of {', '.join(known)}"
 
 
-def _payments(workload: wl.Payments, scenario: Scenario) -> Complaints:
+def _payments(workload: wl.Payments, scenario: Scenario) -> FieldErrors:
     yield from _ends(workload, scenario)
     if workload.stages:
         yield from _stages(workload, scenario)
@@ -688,7 +688,7 @@ def _payments(workload: wl.Payments, scenario: Scenario) -> Complaints:
             yield "multipart", f"payers with two channels or more; topology.peers.{name}.channels.each is 1"
 
 
-def _distributions(workload: wl.Payments) -> Complaints:
+def _distributions(workload: wl.Payments) -> FieldErrors:
     yield from _one_of("pairs", workload.pairs, PAIRS)
     if workload.arrivals == "interval" and (workload.stages or workload.ramp_s):
         yield "arrivals", "interval is for one constant rate; use fixed with stages or ramp_s"
@@ -701,7 +701,7 @@ def _distributions(workload: wl.Payments) -> Complaints:
         yield "amount_msat", "lognormal takes one amount, its mean, such as 3800 sat"
 
 
-def _offers(workload: wl.Payments, scenario: Scenario) -> Complaints:
+def _offers(workload: wl.Payments, scenario: Scenario) -> FieldErrors:
     if round(total := workload.keysend + workload.multipart + workload.offers, 9) > 1:
         yield "offers", f"keysend, multipart and offers are {total:g} together, and at most 1; set keysend: 0"
     if workload.prepared:
@@ -709,7 +709,7 @@ def _offers(workload: wl.Payments, scenario: Scenario) -> Complaints:
     yield from _ours("offers", (*workload.payers, *workload.payees), scenario)
 
 
-def _possible_payments(workload: wl.PossiblePayments, scenario: Scenario) -> Complaints:
+def _possible_payments(workload: wl.PossiblePayments, scenario: Scenario) -> FieldErrors:
     yield from _ends(workload, scenario)
     yield from _ours(
         "run", tuple(name for name, spec in scenario.topology.peers.items() if spec.channels), scenario
@@ -718,7 +718,7 @@ def _possible_payments(workload: wl.PossiblePayments, scenario: Scenario) -> Com
         yield "run", "possible_payments needs a quiet network; leave out the other workloads"
 
 
-def _ends(workload: wl.Payments | wl.Hodl | wl.PossiblePayments, scenario: Scenario) -> Complaints:
+def _ends(workload: wl.Payments | wl.Hodl | wl.PossiblePayments, scenario: Scenario) -> FieldErrors:
     """Who pays whom: two different nodes must be among them."""
     yield from _payers("payers", workload.payers, scenario)
     yield from _payers("payees", workload.payees, scenario)
@@ -729,16 +729,16 @@ def _ends(workload: wl.Payments | wl.Hodl | wl.PossiblePayments, scenario: Scena
         yield "payees", "somebody other than the payer"
 
 
-def _payers(field: str, names: tuple[str, ...], scenario: Scenario) -> Complaints:
+def _payers(field: str, names: tuple[str, ...], scenario: Scenario) -> FieldErrors:
     """Require the hub or groups with channels, which can pay and be paid."""
     if not names:
         yield field, f"a list of groups with channels, or {wl.HUB}"
     for name in names:
         if name != wl.HUB:
-            yield from ((field, complaint) for _, complaint in _group(name, scenario, light=False))
+            yield from ((field, error_text) for _, error_text in _group(name, scenario, light=False))
 
 
-def _group(name: str, scenario: Scenario, *, light: bool | None) -> Complaints:
+def _group(name: str, scenario: Scenario, *, light: bool | None) -> FieldErrors:
     peers: dict[str, PeersSpec] = scenario.topology.peers
     fitting = [each for each, spec in peers.items() if light is None or (spec.channels is None) == light]
     if name not in fitting:
@@ -747,7 +747,7 @@ def _group(name: str, scenario: Scenario, *, light: bool | None) -> Complaints:
         yield "group", f'"{name}" is not a group {kind}; there {there}'
 
 
-def _process(what: str, known: Iterable[str]) -> Complaints:
+def _process(what: str, known: Iterable[str]) -> FieldErrors:
     if what not in known:
         yield "what", f'"{what}" is not a process of this scenario; use one of {", ".join(known)}'
 

@@ -8,7 +8,7 @@ from lnsim.scenario.model import (
     MIN_QUOTA_S,
     OURS,
     ClusterSpec,
-    Complaints,
+    FieldErrors,
     HostsSpec,
     PeersSpec,
     Scenario,
@@ -51,7 +51,7 @@ def cpu_limits(cluster: ClusterSpec) -> dict[str, float]:
     return {name: limit for name, limit in cores.items() if limit is not None}
 
 
-def cluster_complaints(scenario: Scenario) -> Complaints:
+def cluster_errors(scenario: Scenario) -> FieldErrors:
     if not scenario.topology.cluster.frontends:
         yield from _standalone(scenario)
     yield from _hosts(scenario)
@@ -77,12 +77,12 @@ def cluster_complaints(scenario: Scenario) -> Complaints:
                 yield "modes", f"{IN_THE_WORLD} can't be given a slow disk"
 
 
-def cluster_only(scenario: Scenario, where: str, why: str) -> Complaints:
+def cluster_only(scenario: Scenario, where: str, why: str) -> FieldErrors:
     if scenario.modes != ("cluster",):
         yield "modes", f"[cluster] where {where}: world mode {why}"
 
 
-def _hosts(scenario: Scenario) -> Complaints:
+def _hosts(scenario: Scenario) -> FieldErrors:
     hosts, path = scenario.topology.cluster.hosts, "topology.cluster.hosts"
     if hosts != HostsSpec():
         yield from cluster_only(scenario, f"{path} is set", "has no processes to limit")
@@ -93,7 +93,7 @@ def _hosts(scenario: Scenario) -> Complaints:
             yield f"{path}.{field}", f"{why}; raise it, or set period_s to {least_s:g}"
 
 
-def _standalone(scenario: Scenario) -> Complaints:
+def _standalone(scenario: Scenario) -> FieldErrors:
     """With `frontends: 0` the node is one process, called backend."""
     cluster = scenario.topology.cluster
     remedy = "needs frontends; set topology.cluster.frontends to 1 or more"

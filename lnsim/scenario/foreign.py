@@ -7,7 +7,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.model import BetweenSpec, ChannelsSpec, Complaints, Scenario, Topology
+from lnsim.scenario.model import BetweenSpec, ChannelsSpec, FieldErrors, Scenario, Topology
 from lnsim.scenario.network import node_names, pairs_of
 from node.errors import Refused
 
@@ -45,15 +45,15 @@ def check_leaves(scenario: Scenario, written: Written) -> None:
     """
     if _groups(scenario.topology):
         of_topology = _topology(scenario.topology, written["topology"])
-        for path, complaint in chain(of_topology, _workloads(scenario, written)):
-            raise Refused(f"{path}: {complaint}")
+        for path, error_text in chain(of_topology, _workloads(scenario, written)):
+            raise Refused(f"{path}: {error_text}")
 
 
 def _groups(topology: Topology) -> list[str]:
     return [name for name, spec in topology.peers.items() if spec.implementation == ELECTRUM]
 
 
-def _topology(topology: Topology, written: Written) -> Complaints:
+def _topology(topology: Topology, written: Written) -> FieldErrors:
     names = leaves(topology)
     neighbours: dict[str, str] = {}
     if topology.graph is not None:
@@ -79,7 +79,7 @@ def _topology(topology: Topology, written: Written) -> Complaints:
             yield from _check_channels(path, between, written["channels"][number], opens=leaf == opener)
 
 
-def _check_channels(path: str, spec: AnyChannelsSpec, written: Written, *, opens: bool) -> Complaints:
+def _check_channels(path: str, spec: AnyChannelsSpec, written: Written, *, opens: bool) -> FieldErrors:
     if written.get("type", CHANNEL_TYPE) != CHANNEL_TYPE:
         yield f"{path}.type", f"Electrum has no {spec.type}; use {CHANNEL_TYPE}, or leave type out"
     if written.get("announce"):
@@ -90,12 +90,12 @@ def _check_channels(path: str, spec: AnyChannelsSpec, written: Written, *, opens
         yield f"{path}.balance", f"Electrum needs {kept_sat:,} sat for fee and reserve; use a smaller share"
 
 
-def _capacity(path: str, capacity_sat: int) -> Complaints:
+def _capacity(path: str, capacity_sat: int) -> FieldErrors:
     if not MIN_CAPACITY_SAT <= capacity_sat <= MAX_CAPACITY_SAT:
         yield f"{path}.capacity_sat", f"from {MIN_CAPACITY_SAT:,} to {MAX_CAPACITY_SAT:,} for Electrum"
 
 
-def _workloads(scenario: Scenario, written: Written) -> Complaints:
+def _workloads(scenario: Scenario, written: Written) -> FieldErrors:
     groups = set(_groups(scenario.topology))
     paid = {name for each in scenario.workloads if isinstance(each, wl.Payments) for name in each.payees}
     for number, workload in enumerate(scenario.workloads):

@@ -23,7 +23,7 @@ MORTAL = frozenset({"lnd"})  # can be killed in a run: tested to resume from its
 HOLDING = frozenset({OURS, "ldk"})  # these support hold invoices
 DIRECT, ONION = "direct", "onion"  # how peers get to the node
 
-Complaints = Iterator[tuple[str, str]]  # paths of fields, each with what it should be
+FieldErrors = Iterator[tuple[str, str]]  # paths of fields, each with what it should be
 Count = Annotated[int, Meta(ge=0)]
 Positive = Annotated[int, Meta(gt=0)]
 Seconds = Annotated[float, Meta(ge=0)]

@@ -6,7 +6,7 @@ from itertools import chain
 
 from msgspec import Struct, convert
 
-from lnsim.scenario.model import OURS, BetweenSpec, Complaints, FeeRule, Topology
+from lnsim.scenario.model import OURS, BetweenSpec, FeeRule, FieldErrors, Topology
 from lnsim.scenario.network import edges, node_names, pairs_of
 from lnsim.scenario.workloads import HUB
 from node.errors import Refused
@@ -86,7 +86,7 @@ def _ours(topology: Topology) -> set[str]:
     return {HUB, *(name for group, spec in groups if spec.channels for name in node_names(group, spec))}
 
 
-def policy_complaints(topology: Topology) -> Complaints:
+def policy_errors(topology: Topology) -> FieldErrors:
     yield from _names(topology)
     declared, ours = list(_declared(topology)), _ours(topology)
     nodes = {end.node for end in declared}
@@ -108,7 +108,7 @@ def policy_complaints(topology: Topology) -> Complaints:
             yield where, str(error)
 
 
-def _names(topology: Topology) -> Complaints:
+def _names(topology: Topology) -> FieldErrors:
     taken = {
         end for group, spec in topology.peers.items() if spec.channels for end in node_names(group, spec)
     }

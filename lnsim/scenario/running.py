@@ -7,7 +7,7 @@ from msgspec.structs import asdict, replace
 
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.expectation import parse
-from lnsim.scenario.model import ChannelsSpec, Complaints, NodeSpec, Scenario, Topology
+from lnsim.scenario.model import ChannelsSpec, FieldErrors, NodeSpec, Scenario, Topology
 from lnsim.scenario.network import SinglePeerSpec
 from lnsim.scenario.scopes import scopes
 from node.errors import Refused
@@ -72,7 +72,7 @@ def check_simulated(scenario: Scenario, command: str) -> None:
         raise Refused(f"topology.nodes: {command} starts its own nodes; use topology.peers, or `lnsim run`")
 
 
-def running_complaints(scenario: Scenario) -> Complaints:
+def running_errors(scenario: Scenario) -> FieldErrors:
     nodes = scenario.topology.nodes
     for field, value in asdict(scenario.topology).items():
         if field != "nodes" and value != getattr(Topology(), field):
@@ -93,7 +93,7 @@ def running_complaints(scenario: Scenario) -> Complaints:
     yield from _expectations(scenario)
 
 
-def _node(spec: NodeSpec) -> Complaints:
+def _node(spec: NodeSpec) -> FieldErrors:
     if spec.implementation not in FIELDS:
         yield "implementation", f'"{spec.implementation}" is not one of {", ".join(filter(None, FIELDS))}'
         return
@@ -117,7 +117,7 @@ def _node(spec: NodeSpec) -> Complaints:
         yield "password", "either password or password_file"
 
 
-def _workload(workload: wl.Workload, nodes: dict[str, NodeSpec]) -> Complaints:
+def _workload(workload: wl.Workload, nodes: dict[str, NodeSpec]) -> FieldErrors:
     if not isinstance(workload, wl.Payments | wl.Script):
         yield "run", f"{workload.__struct_config__.tag} needs nodes that lnsim starts; use payments or python"
         return
@@ -138,7 +138,7 @@ def _workload(workload: wl.Workload, nodes: dict[str, NodeSpec]) -> Complaints:
             yield "pairs", f"{name} has no address, so its capacity is not known; leave pairs out"
 
 
-def _expectations(scenario: Scenario) -> Complaints:
+def _expectations(scenario: Scenario) -> FieldErrors:
     own = (*filter(None, scopes(scenario)), *(f"{name}." for name in scenario.topology.nodes))
     for number, line in enumerate(scenario.expect):
         try:

@@ -19,7 +19,7 @@ from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.process.api_client import CallableNode, CallFailed
 from lnsim.scenario.model import HostsSpec, PeersSpec, Scenario
 
-MAX_COMPLAINTS = 100
+MAX_VIOLATIONS = 100
 
 
 class PeerNode(CallableNode, Protocol):

@@ -113,7 +113,7 @@ class _Run:
         self._violations: list[str] = []
         self._permitted: Counter[str] = Counter()
         self._totals: Counter[str] = Counter()
-        self._log_check = ErrorLogChecker(world.complain, lambda: (self._link.node_id.hex(),))
+        self._log_check = ErrorLogChecker(world.report_violation, lambda: (self._link.node_id.hex(),))
         self._log_check.is_silent = True
 
     async def play(self) -> PeerOutcome:

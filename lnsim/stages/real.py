@@ -20,7 +20,7 @@ from lnsim.process.run_directory import make_run_directory, remove_run_directory
 from lnsim.process.waiting import all_of
 from lnsim.scenario.model import PeersSpec, Scenario
 from lnsim.scenario.network import node_names, wallets
-from lnsim.scenario.stage import MAX_COMPLAINTS, Stage
+from lnsim.scenario.stage import MAX_VIOLATIONS, Stage
 
 WORKERS = "workers"  # all of them, in figures
 
@@ -152,6 +152,6 @@ class ProcessStage(Stage):
 
     def _say(self, kind: str, text: str) -> None:
         """Report a message. A bad one from a process or the supervisor fails the run."""
-        if kind == "bad" and len(self.complaints) < MAX_COMPLAINTS:
+        if kind == "bad" and len(self.complaints) < MAX_VIOLATIONS:
             self.complaints.append(text)
         self._tell(kind, text)

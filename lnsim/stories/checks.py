@@ -24,7 +24,7 @@ PEER_STORAGE_WARNING = re.compile(r"(?i)warning.*peer.storage")
 
 # The checks, as a failure names them.
 CRASH = "no process ends by itself"
-COMPLAINT = "no warning or error is logged"
+LOGGED_ERROR = "no warning or error is logged"
 HANGUP = "nobody disconnects by itself"
 AT_REST = "channels are usable and balances agree"
 CONFIRMED = "both nodes follow the chain"
@@ -56,7 +56,7 @@ class StoryChecks:
         self._payments = payments
         self._follower = follower
         self._within_msat = 2 * max(driver.within_msat for driver in network.drivers.values())
-        self._may_hang_up = self._may_complain = self._has_lost_channel = False
+        self._may_hang_up = self._may_log_errors = self._has_lost_channel = False
 
     def expect(self, steps: Sequence[Step]) -> None:
         """Allow for the disconnections and errors that these steps cause, until the next ones begin."""
@@ -69,7 +69,7 @@ class StoryChecks:
         # until its close confirms, a channel may be named in an error, at which some nodes hang up
         is_closing = m.Close in kinds or len(self._channels.live) < len(self._channels.all)
         self._may_hang_up = is_cut or is_closing or max(silences_s, default=0.0) >= QUIESCENCE_S / 2
-        self._may_complain = any(isinstance(step, m.Close) and step.force for step in steps)
+        self._may_log_errors = any(isinstance(step, m.Close) and step.force for step in steps)
         self._has_lost_channel |= m.Close in kinds or (m.Open in kinds and len(steps) > 1)
 
     def nothing_unexpected(self) -> None:
@@ -79,16 +79,16 @@ class StoryChecks:
         hangups = [f"{side} hung up" for side in network.proxy.hangups if not self._may_hang_up]
         network.proxy.hangups.clear()
         logged = [
-            f"{side} logged: {line}" for side, line in network.new_complaints() if not self._is_due(line)
+            f"{side} logged: {line}" for side, line in network.new_logged_errors() if not self._is_due(line)
         ]
         if logged:
-            raise CheckFailed(COMPLAINT, [*logged, *hangups])
+            raise CheckFailed(LOGGED_ERROR, [*logged, *hangups])
         if hangups:
             raise CheckFailed(HANGUP, hangups)
 
     def _is_due(self, line: str) -> bool:
         """Whether the steps explain this log line."""
-        if self._may_complain or PEER_STORAGE_WARNING.search(line):
+        if self._may_log_errors or PEER_STORAGE_WARNING.search(line):
             return True
         named = CHANNEL_ID.findall(line)
         live = {view.channel_id for c in self._channels.all if not c.asked_close for view in c.views.values()}

@@ -79,7 +79,7 @@ class StepDrawer:
 
     def _possible(self, draw: Callable[[], Step]) -> Step:
         while True:
-            if not any(m.objections(self._cast, step := draw())):
+            if not any(m.rejection_reasons(self._cast, step := draw())):
                 return step
 
     def _any(self) -> Step:
@@ -109,7 +109,7 @@ class StepDrawer:
             beside.append(
                 m.Cut(for_s=chance.choice((0.0, 0.5))) if is_cut else m.Restart(by=self._side(), kill=True)
             )
-        possible = (second for second in beside if not any(m.objections(self._cast, second)))
+        possible = (second for second in beside if not any(m.rejection_reasons(self._cast, second)))
         return [replace(second, overlap_s=chance.choice(OVERLAPS_S)) for second in possible]
 
     def _side(self) -> m.Side:

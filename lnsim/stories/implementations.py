@@ -18,7 +18,7 @@ class Implementation(NamedTuple):
     # In every story. Fundings need three confirmations, so that no reorg of a story undoes one that is in use.
     settings: Sequence[str]
     options: Sequence[Sequence[str]]  # a story has at most one of each row
-    complaint: str  # matches the log line of a warning or an error from the peer, or of an internal error
+    error_pattern: str  # matches the log line of a warning or an error from the peer, or of an internal error
     log: str = ""  # its file in the data directory, if it does not log to stdout or stderr
     dual_funding: str = ""  # the option that turns it on
     replaces_splices: bool = True  # else it is not drawn to splice while a splice is pending

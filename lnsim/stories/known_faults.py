@@ -3,7 +3,7 @@
 import re
 from typing import NamedTuple
 
-from lnsim.stories.checks import COMPLAINT, CONFIRMED, CRASH, HANGUP
+from lnsim.stories.checks import CONFIRMED, CRASH, HANGUP, LOGGED_ERROR
 
 
 class KnownFault(NamedTuple):
@@ -16,7 +16,7 @@ class KnownFault(NamedTuple):
 KNOWN_FAULTS = (
     KnownFault(
         "cln",
-        (COMPLAINT,),
+        (LOGGED_ERROR,),
         r"(?s)splice_locked clearing inflights.*Could not find resolution for output \d+: did \*we\* cheat",
         "its force close after a splice broadcasts a revoked commitment",
     ),
@@ -34,13 +34,13 @@ KNOWN_FAULTS = (
     ),
     KnownFault(
         "cln",
-        (COMPLAINT, CRASH),
+        (LOGGED_ERROR, CRASH),
         r"(?s)splice_update_get_result.*plugin-spenderp: Plugin marked as important",
         "it crashes when a reconnection interrupts its `splicein` or `spliceout`",
     ),
     KnownFault(
         "cln",
-        (COMPLAINT,),
+        (LOGGED_ERROR,),
         r"(?s)peer_out WIRE_TX_INIT_RBF.*peer_in WIRE_TX_ABORT.*sent I needed to abort a splice where I have",
         "it force-closes when its replacement of a splice is refused",
     ),

@@ -174,7 +174,7 @@ def groups(steps: Sequence[Step]) -> list[list[Step]]:
     return grouped
 
 
-def objections(story: Story, step: Step) -> Iterator[str]:
+def rejection_reasons(story: Story, step: Step) -> Iterator[str]:
     """Why these two implementations cannot take this step."""
     if not isinstance(step, SideStep):
         return
@@ -226,8 +226,8 @@ def load(text: str, source: str) -> Story:
     for side in SIDES:
         check_implementation(story.node(side).implementation, f"{source}: {side}.implementation")
     for index, step in enumerate(story.steps):
-        for objection in objections(story, step):
-            raise Invalid(f"{source}: steps[{index}]: {objection}")
+        for reason in rejection_reasons(story, step):
+            raise Invalid(f"{source}: steps[{index}]: {reason}")
     return story
 
 

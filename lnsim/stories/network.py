@@ -120,10 +120,10 @@ class StoryNetwork:
 
         await wait_until(is_synced, SYNC_S, f"the nodes have block {height}", POLL_S)
 
-    def new_complaints(self) -> Iterator[tuple[Side, str]]:
+    def new_logged_errors(self) -> Iterator[tuple[Side, str]]:
         """The warnings and errors that the nodes have logged since the last call."""
         for side in SIDES:
-            pattern = re.compile(IMPLEMENTATIONS[self.story.node(side).implementation].complaint)
+            pattern = re.compile(IMPLEMENTATIONS[self.story.node(side).implementation].error_pattern)
             with self._log(side).open("rb") as log:
                 log.seek(self._read_bytes[side])
                 lines = [line for line in log if line.endswith(b"\n")]

@@ -144,8 +144,8 @@ class Cluster:
         thread.join()
         self._held.close()
         self._running = None
-        for complaint in stage.complaints:
-            warnings.warn(f"lnsim cluster: {complaint}", RuntimeWarning, stacklevel=2)
+        for violation in stage.complaints:
+            warnings.warn(f"lnsim cluster: {violation}", RuntimeWarning, stacklevel=2)
 
     def mine(self, blocks: int = 1) -> int:
         """Mine blocks, wait until every node has processed them, and return the height."""

@@ -125,7 +125,7 @@ class Backend(Node):
         """Load the stored state, resume, and then accept frontends. Raises Refused."""
         await self._start_bitcoinds()
         found = await self._check_bitcoind()
-        await self.settings.note_obstacles()
+        await self.settings.note_host_problems()
         tip = found.state.tip
         self.bootstrap.is_public_chain = is_public_chain(
             self.config.network, tip.height, found.state.signet_challenge
@@ -178,7 +178,7 @@ class Backend(Node):
         is_following = before is not None and (
             before.is_new or self.runtime.monotonic() - before.seen_s > NEW_BLOCK_GAP_S
         )
-        self.note_block_time(time_s, is_new=is_following and not (health.missed_blocks or health.trouble))
+        self.note_block_time(time_s, is_new=is_following and not (health.missed_blocks or health.problem))
 
     async def _check_bitcoind(self) -> BitcoindStartupInfo:
         waits = partial(setattr, self, "waits_for")

@@ -189,8 +189,8 @@ def _store_and_chain(node: Backend) -> Iterator[Metric]:
     )
     failed = bool(node.recovery.backups.failure)
     yield gauge("lnnode_channel_backup_failed", "1 if the last static channel backup failed", failed)
-    trouble = chain.health.trouble
-    causes: Rows = [((cause,), trouble is not None and trouble.cause == cause) for cause in CAUSES]
+    problem = chain.health.problem
+    causes: Rows = [((cause,), problem is not None and problem.cause == cause) for cause in CAUSES]
     yield gauge("lnnode_chain_height", "height of the chain tip", chain.height)
     yield gauge("lnnode_chain_age_seconds", "time since the last block", chain.health.block_age_s)
     yield gauges("lnnode_chain_trouble", "1 for the cause that blocks new channels", ("cause",), causes)
@@ -233,7 +233,7 @@ def _closes(node: Backend) -> Iterator[Metric]:
         reserve.wanted_sat(),
     )
     about = "1 if bitcoind's wallet is loaded and can sign"
-    yield gauge("lnnode_wallet_usable", about, node.chain.wallet.trouble is None)
+    yield gauge("lnnode_wallet_usable", about, node.chain.wallet.problem is None)
     wallet: Rows = [] if reserve.wallet_sat is None else [((), float(reserve.wallet_sat))]
     yield gauges("lnnode_wallet_sat", "spendable on-chain balance", (), wallet)
 

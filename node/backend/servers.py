@@ -40,7 +40,7 @@ class HttpServers:
         self._bound: list[HttpServer] = []
         self._closed_api: HttpServer | None = None  # has its address, and does not listen yet
         self._forwarded: ForwardedCalls | None = None
-        self._obstacle = ""
+        self._last_error = ""
         self._early: asyncio.Task[None] | None = None
         self._opening = asyncio.Lock()
         self.has_api = False  # as a standby
@@ -62,13 +62,13 @@ class HttpServers:
             await server.start()
             await self._open_local_socket()
         except Refused as error:
-            if str(error) != self._obstacle:
+            if str(error) != self._last_error:
                 log.warning("standby_api_off", error=str(error))
-            self._obstacle = str(error)
+            self._last_error = str(error)
 
-    def database_trouble(self, why: str) -> None:
+    def note_database_error(self, why: str) -> None:
         """While this backend waits for the lease; empty once the database answers."""
-        self._standby.database_trouble(why)
+        self._standby.note_database_error(why)
 
     def standby_problems(self) -> list[str]:
         return readiness(self._standby.alarms())

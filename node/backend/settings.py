@@ -41,7 +41,7 @@ VERDICT_POLL_S = 0.1
 VERDICT_TIMEOUT_S = 10.0
 DOWN_AFTER_S = 10.0  # without a new report
 FORGET_AFTER_S = 86_400.0
-OBSTACLES_INTERVAL_S = 30.0
+HOST_CHECK_INTERVAL_S = 30.0
 TRIAL_RETRY_S = 300.0
 NO_TRIAL = (
     "channel_backup.command was not tried: its last copy may have channels that this database lacks. It runs once "
@@ -175,7 +175,7 @@ class NodeSettings:
         """
         name, file, is_unnamed = self.name, self._own_file, self._is_unnamed
         edits = record.edits(name, file, is_unnamed=is_unnamed)
-        if edits and self._store.has_reports and (why := self._objection_at_start(record, edits)):
+        if edits and self._store.has_reports and (why := self._rejection_reason_at_start(record, edits)):
             log.warning("settings_edit_refused", backend=name, error=why)
             return record.with_refused_file(name, file, why, is_unnamed=is_unnamed)
         if waiting := edits.keys() & BACKUP_KEYS if record.files else set():
@@ -184,7 +184,7 @@ class NodeSettings:
             file = file._replace(values=values | {key: before[key] for key in waiting if key in before})
         return record.with_file(name, file, self._runtime.now(), is_unnamed=is_unnamed)
 
-    def _objection_at_start(self, record: SettingsRecord, edits: Values) -> str:
+    def _rejection_reason_at_start(self, record: SettingsRecord, edits: Values) -> str:
         """Another backend's; or our own if we take over as a standby, since no operator is watching then."""
         sealed = self._store.meta_values(REPORT_PREFIX)
         reports = list(filter(None, (self._codec.decode(row, StandbyReport) for row in sealed)))
@@ -221,7 +221,7 @@ class NodeSettings:
             return f". The database sets {', '.join(keys)}: change that with `lnnode config set`, which needs no backend"
         return ""
 
-    async def note_obstacles(self) -> None:
+    async def note_host_problems(self) -> None:
         """Record which values this host cannot start with, for the backend that leads while it is down."""
         if self._file.database and self._store.has_reports:
             obstacles = await self._checks.obstacles()
@@ -376,12 +376,12 @@ class NodeSettings:
 
     async def follow(self) -> None:
         """For ever, on PostgreSQL: takes up the edits of standbys' files, and tries the backup on each backend."""
-        obstacles_due_s = self._runtime.monotonic() + OBSTACLES_INTERVAL_S
+        host_check_due_s = self._runtime.monotonic() + HOST_CHECK_INTERVAL_S
         while True:
             before = self.record
-            if self._runtime.monotonic() > obstacles_due_s:
-                await self.note_obstacles()
-                obstacles_due_s = self._runtime.monotonic() + OBSTACLES_INTERVAL_S
+            if self._runtime.monotonic() > host_check_due_s:
+                await self.note_host_problems()
+                host_check_due_s = self._runtime.monotonic() + HOST_CHECK_INTERVAL_S
             if self.record != before:
                 self._keep(self.record)
             with suppress(StoreUnavailable):
@@ -476,7 +476,7 @@ class NodeSettings:
         unlike = [key for key, value in own.items() if report.alike.get(key, value) != value]
         return [*self.record.differences(report.file), *unlike]
 
-    def troubles(self) -> Iterator[Alarm]:
+    def alarms(self) -> Iterator[Alarm]:
         for name in (self.name, *filter(self.is_up, self.standbys)):
             known = self.record.backend(name)
             if keys := self.differences(name):

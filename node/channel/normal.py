@@ -369,10 +369,10 @@ def receive_update_fee(
     require_updating(ch)
     for each in (ch, *fundings.on_candidates(ch)):
         limits.check_received_feerate(each, message.feerate_per_kw)
-        objection = limits.feerate_rejection_reason(each, message.feerate_per_kw, policy)
-        if objection:
+        reason = limits.feerate_rejection_reason(each, message.feerate_per_kw, policy)
+        if reason:
             # BOLT 2, update_fee, leaves the choice: two honest estimates that differ for a moment close no channel
-            return warn(ch, objection)
+            return warn(ch, reason)
     return with_feerate(ch, ch.feerates | {UpdateState.ADD_SENT: message.feerate_per_kw}), ()
 
 

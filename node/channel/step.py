@@ -279,7 +279,7 @@ def _received(
     if not is_usual and (answer := _received_out_of_turn(ch, message, keys)) is not None:
         return answer
     if ch.splicing is not NEVER_SPLICED or ch.quiescence is not None:
-        if reason := splicing.objection(ch, message):
+        if reason := splicing.rejection_reason(ch, message):
             return warn(ch, reason)
         if isinstance(message, bolt2.CommitmentSigned):
             return _followed(splicing.receive(ch, message, keys, policy), keys, policy)

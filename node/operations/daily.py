@@ -130,8 +130,8 @@ def info(node: CommandClient, as_json: AsJson = False) -> None:
             "forwards": f"{seen['forwards']['settled']} settled, {format_sat(seen['forwards']['fee_msat'])} sat earned",
         }
     )
-    if trouble := seen["chain_trouble"]:
-        typer.secho(f"NO NEW CHANNELS: {trouble}", fg="red", err=True)
+    if problem := seen["chain_trouble"]:
+        typer.secho(f"NO NEW CHANNELS: {problem}", fg="red", err=True)
 
 
 def _graph(graph: GraphTotals) -> str:

@@ -56,12 +56,12 @@ class InstalledService(NamedTuple):
         run("systemctl", "restart", self.name)
         clock = SystemRuntime(lambda *_: None).monotonic
         end_s = clock() + wait_s
-        while why := self._obstacle():
+        while why := self._unready_reason():
             if clock() > end_s:
                 raise Refused(f"{self.name} is not ready after {wait_s:g} s: {why}")
             time.sleep(POLL_S)
 
-    def _obstacle(self) -> str:
+    def _unready_reason(self) -> str:
         if _show(self.name)[0]["ActiveState"] != "active":
             return "it has exited"
         if self.config is None or self.kind not in ("frontend", "backend"):
@@ -82,7 +82,7 @@ def _not_answering(config: BackendConfig) -> str:
         role = backend_at(api_of(config)).role()
         if not role["leader"]:
             return "it is taking over"
-        return self_check.obstacle(config.admin) if role["role"] == "standby" and config.admin else ""
+        return self_check.unready_reason(config.admin) if role["role"] == "standby" and config.admin else ""
     except BackendUnreachable:
         # A standby that was set up by hand opens its API only under a leader of 0.4.0 or later.
         may_lack_api = config.database and not config.cluster.is_managed

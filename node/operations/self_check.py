@@ -121,7 +121,7 @@ def ask(admin: str) -> SelfCheckReport:
     )
 
 
-def obstacle(admin: str) -> str:
+def unready_reason(admin: str) -> str:
     """What keeps that standby from taking over; empty if nothing does."""
     try:
         return "; ".join(each.text for each in ask(admin).problems if each.level is Severity.BAD)

@@ -183,11 +183,11 @@ def _is_older(version: str) -> bool:
     return version == OLDER or (version[:1].isdigit() and _number(version) < _number(release()))
 
 
-def _awaited(obstacle: Callable[[], str], wait_s: float) -> str:
-    """The obstacle that is left after this time, if any."""
+def _awaited(unready_reason: Callable[[], str], wait_s: float) -> str:
+    """Return why it is still not ready after this time, or an empty string."""
     clock = SystemRuntime(lambda *_: None).monotonic
     end_s = clock() + wait_s
-    while (why := obstacle()) and clock() < end_s:
+    while (why := unready_reason()) and clock() < end_s:
         time.sleep(POLL_S)
     return why
 

@@ -138,9 +138,9 @@ def migration_text(migration: MigrationInfo) -> str:
         "sweeping": "the built-in wallet is in use; the rest of bitcoind's is on its way",
         "watching": "the built-in wallet is in use; whatever bitcoind's wallet still receives is swept to it",
     }
-    obstacle = f"; held up: {printable(migration['failure'])}" if migration["failure"] else ""
+    failure_text = f"; held up: {printable(migration['failure'])}" if migration["failure"] else ""
     sent = f" ({', '.join(migration['txids'])})" if migration["txids"] else ""
-    return texts[migration["state"]] + sent + obstacle
+    return texts[migration["state"]] + sent + failure_text
 
 
 def _afterwards(migration: MigrationInfo) -> Iterator[str]:

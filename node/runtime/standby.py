@@ -40,22 +40,22 @@ class StandbyMonitor:
         self._config = config
         self._runtime = runtime
         self._on_waiting = on_waiting
-        self.on_trouble: Callable[[str], None] | None = None
-        self._settings_trouble = ""
-        self.trouble = "it has not reached the database yet"
+        self.on_database_error: Callable[[str], None] | None = None
+        self._settings_error = ""
+        self.database_error = "it has not reached the database yet"
         self.tls: tls.MutualTls | None = None
         if config.tls.configured and not config.cluster.is_managed:  # otherwise a new leader issues its own
             tls.check(config.tls, MemberRole.BACKEND)
             self.tls = tls.MutualTls(config.tls, MemberRole.BACKEND, runtime.now)
 
-    def database_trouble(self, text: str) -> None:
+    def note_database_error(self, text: str) -> None:
         """Record why the database is unusable; empty if it answers."""
-        self.trouble = text
-        if self.on_trouble is not None:
-            self.on_trouble(text)
+        self.database_error = text
+        if self.on_database_error is not None:
+            self.on_database_error(text)
 
-    async def saw(self, leader: CurrentLeader, settings_trouble: str) -> None:
-        self._settings_trouble = settings_trouble
+    async def saw(self, leader: CurrentLeader, settings_error: str) -> None:
+        self._settings_error = settings_error
         if self._on_waiting is not None:
             await self._on_waiting(leader)
 
@@ -96,6 +96,6 @@ class StandbyMonitor:
         sync.directories = (self._config.directory,)
         while True:
             await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
-            await sync.once(self.trouble or self._settings_trouble)
+            await sync.once(self.database_error or self._settings_error)
             if sync.removed:
                 raise Refused(sync.removed, error_code=ErrorCode.MEMBER_REMOVED)

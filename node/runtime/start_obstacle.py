@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 
-class StartObstacle(Struct, frozen=True):
+class StartProblem(Struct, frozen=True):
     text: str
     remedy: str
     is_passing: bool = False  # the backend waits for it to end, and exits on any other

@@ -72,7 +72,7 @@ class TowerSessions:
         known, is_public = self._sessions.get(key), key[1]
         if known is not None and known.applied:
             return wtwire.CreateSessionReply(ReplyCode.ALREADY_EXISTS, known.applied)
-        if code := _objection(request):
+        if code := _rejection_code(request):
             return wtwire.CreateSessionReply(code)
         session_params = request.blob_type, request.feerate_per_kw, request.max_updates
         if known is not None and session_params == (known.blob_type, known.feerate_per_kw, known.max_updates):
@@ -148,7 +148,7 @@ class TowerSessions:
         return ReplyCode.TEMPORARY_FAILURE
 
 
-def _objection(request: wtwire.CreateSession) -> ReplyCode:
+def _rejection_code(request: wtwire.CreateSession) -> ReplyCode:
     if request.blob_type not in tuple(BlobType):
         return ReplyCode.REJECT_BLOB_TYPE
     if request.reward_base or request.reward_rate:

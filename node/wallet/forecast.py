@@ -31,9 +31,9 @@ from node.wallet.planner.model import (
     HTLC_WEIGHT,
     TIMEOUT_SAVES_WEIGHT,
     WALLET_WEIGHT,
-    BumpObstacle,
     ChannelExposure,
     CommitmentFeeRequest,
+    DelayReason,
     HtlcAtStake,
     HtlcFeeRequest,
     Outpoint,
@@ -427,7 +427,9 @@ class _ForecastSimulation:
         )
         mined = self._mined(fee_plan.bumps)
         yield
-        if not mined and not (BumpObstacle.UNCONFIRMED in fee_plan.obstacles.values() and self._may_settle()):
+        if not mined and not (
+            DelayReason.UNCONFIRMED in fee_plan.delay_reasons.values() and self._may_settle()
+        ):
             return False
         self._height += 1
         self._connect(mined)

@@ -19,7 +19,7 @@ from lnsim.stages.world.world import World
 
 def hunt(seeds):
     """Ends the process at the first complaint: a broken node can keep its run going for minutes."""
-    began_s, complain = time.perf_counter(), World.complain
+    began_s, complain = time.perf_counter(), World.report_violation
 
     def report(complaints):
         workloads = with_faults(scenario_of(seed), seed).workloads
@@ -38,7 +38,7 @@ def hunt(seeds):
         world.close()
         report(world.complaints)
 
-    World.complain = report_at_once
+    World.report_violation = report_at_once
     for seed in seeds:
         if complaints := try_seed(None, seed, find_violations).complaints:
             report(complaints)

@@ -42,7 +42,7 @@ REVERTS = (
     Bug(
         "a locked wallet raises no alarm",
         "backend/api/alarms.py",
-        "    if wallet.trouble is not None:",
+        "    if wallet.problem is not None:",
         "    if False:",
         needs="wallet_fault:locked",
     ),

@@ -183,8 +183,8 @@ def _tell(summary: dict[str, Any]) -> None:
     )
     if payments["dropped"]:
         typer.echo(f"{payments['dropped']} more were dropped, since too many were in flight; lower --rate")
-    for complaint in summary["complaints"]:
-        typer.echo(f"  {complaint}", err=True)
+    for violation in summary["complaints"]:
+        typer.echo(f"  {violation}", err=True)
     words = "every msat accounted for" if invariants["msat_conserved"] else "MSAT NOT CONSERVED"
     typer.echo(
         f"{words}, HTLCs lost {invariants['htlcs_lost']}, channels lost {invariants['channels_closed']}, "

@@ -252,8 +252,8 @@ def _tell(found: ShrunkFailure, *, quiet: bool) -> str:
     line = _write(found.scenario, found.seed)
     if not quiet:
         typer.echo(f"\nshrunk in {found.runs} runs: {_size(found.scenario)}")
-        for complaint in found.complaints:
-            typer.echo(f"  {complaint}")
+        for violation in found.complaints:
+            typer.echo(f"  {violation}")
         typer.echo(f"reproduce with: {line}")
     return line
 

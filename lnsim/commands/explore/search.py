@@ -40,8 +40,8 @@ def try_seed(base: Scenario | None, seed: int, run: Runs, wallet: str | None = N
     """Faults of this seed on top of the scenario, or of a network of this seed; run once."""
     scenario = _drawn(base, seed, wallet)
     began_s = time.perf_counter()
-    complaints = run(scenario, seed)
-    return SeedResult(seed, scenario, complaints, time.perf_counter() - began_s)
+    violations = run(scenario, seed)
+    return SeedResult(seed, scenario, violations, time.perf_counter() - began_s)
 
 
 def _drawn(base: Scenario | None, seed: int, wallet: str | None) -> Scenario:
@@ -85,8 +85,8 @@ def smallest(tried: SeedResult, run: Runs) -> ShrunkFailure:
         nonlocal last
         with suppress(Refused):
             check(scenario)
-            if complaints := run(scenario, tried.seed):
-                last = complaints
+            if violations := run(scenario, tried.seed):
+                last = violations
                 return True
         return False
 

@@ -13,7 +13,7 @@ from lnsim.commands.importer.formats import ImportedChannel, ImportedNetwork
 from lnsim.commands.importer.limits import orient
 from lnsim.commands.importer.names import unused
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.check import supply_complaints
+from lnsim.scenario.check import supply_errors
 from lnsim.scenario.model import (
     MAX_CAPACITY_SAT,
     BetweenSpec,
@@ -55,7 +55,7 @@ def convert(
 
     def fits(channels: list[ImportedChannel]) -> bool:
         topology = _topology(channels, _groups(channels, hub, {}))
-        return len(channels) <= max_channels and not any(supply_complaints(topology))
+        return len(channels) <= max_channels and not any(supply_errors(topology))
 
     is_sim_ln = network.excluded is not None
     nodes = {node for each in usable for node in each.nodes}

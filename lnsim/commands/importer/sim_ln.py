@@ -86,15 +86,15 @@ def decode(raw: Any) -> tuple[SimLnFile, list[str]]:
         file = msgspec.convert(raw, SimLnFile, strict=False)
     except msgspec.ValidationError as error:
         raise Refused(f"{error}; correct the sim-ln file") from error
-    for complaint in _complaints(file):
-        raise Refused(complaint)
+    for error_text in _errors(file):
+        raise Refused(error_text)
     unknown = list(dict.fromkeys(_unknown_keys(raw, inspect.type_info(SimLnFile), "")))
     named = ", ".join(quoted(key, 60) for key in unknown[:MAX_NAMED])
     more = f" and {len(unknown) - MAX_NAMED} more" if len(unknown) > MAX_NAMED else ""
     return file, [f"Ignored: unknown keys, which sim-ln ignores too: {named}{more}."] if unknown else []
 
 
-def _complaints(file: SimLnFile) -> Iterator[str]:
+def _errors(file: SimLnFile) -> Iterator[str]:
     if bool(file.nodes) == bool(file.sim_network):
         yield "a sim-ln file has either `nodes` (running ones) or `sim_network` (simulated ones); fill in one of them"
     if file.exclude and (file.nodes or file.activity):

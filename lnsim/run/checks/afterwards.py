@@ -81,12 +81,12 @@ async def pay_all(ledger: ExpectedBalances, channels: Channels, draw: random.Ran
     pairs = [(payer, payee) for payer, payee in permutations(channels, 2) if payee in reached[payer]]
     if len(pairs) > MAX_PAIRS:
         pairs = draw.sample(pairs, MAX_PAIRS)
-    complaints = []
+    violations = []
     for payer, payee in pairs:
         reason = await _until_paid(ledger, payer, payee)
         if reason:
-            complaints.append(f"{payer} can't pay {payee} any more: {reason}")
-    return complaints
+            violations.append(f"{payer} can't pay {payee} any more: {reason}")
+    return violations
 
 
 async def _until_paid(ledger: ExpectedBalances, payer: str, payee: str) -> str:

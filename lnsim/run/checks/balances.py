@@ -19,7 +19,7 @@ from node.schema.channels import ChannelInfo
 
 QUIET_TIMEOUT_S = 90.0  # more than a payee waits for the parts of a payment whose payer was killed
 POLL_S = 0.2
-MAX_NAMED = 4  # ends of channels in one complaint
+MAX_NAMED = 4  # ends of channels in one violation
 PHASE_OPEN = "normal"
 PHASE_CLOSING = "closing"  # the closing transaction is out, or on its way
 PHASE_FORCED = "force_closed"  # by a force close or a breach
@@ -90,15 +90,15 @@ async def read(
             await chain.mine(1)  # until it is deep: its fee counts once it is in a block
         return at_rest
 
-    complaints: tuple[str, ...] = ()
+    violations: tuple[str, ...] = ()
     try:
         await wait_until(quiet, QUIET_TIMEOUT_S, "all channels at rest", POLL_S)
     except CallFailed as failure:
         restless = [_restless(name, c) for name, own in found.items() for c in own if not _at_rest(c, closed)]
-        complaints = (f"{failure}: {'; '.join(restless[:MAX_NAMED]) or 'a node does not answer'}",)
+        violations = (f"{failure}: {'; '.join(restless[:MAX_NAMED]) or 'a node does not answer'}",)
     found = refined(found)
     if chain is None:
-        return BalanceSnapshot(found, {}, complaints=complaints)
+        return BalanceSnapshot(found, {}, complaints=violations)
     wallets_msat = {name: await chain.wallet_msat(name) for name in nodes}
     height = await chain.height()
     if ledger.first_block is None:
@@ -109,7 +109,7 @@ async def read(
     )
     if remains.taken:
         remains = remains.with_channel_ids(await _channel_ids(nodes, ledger))
-    return BalanceSnapshot(found, wallets_msat, fees_sat, remains, complaints)
+    return BalanceSnapshot(found, wallets_msat, fees_sat, remains, violations)
 
 
 async def _channel_ids(nodes: Mapping[str, CallableNode], ledger: ExpectedBalances) -> dict[str, str]:

@@ -25,7 +25,7 @@ from lnsim.scenario.workloads import HUB, FeeSpike
 
 CONVERGE_TIMEOUT_S = 30.0
 POLL_S = 0.5
-MAX_COMPLAINTS = 20
+MAX_VIOLATIONS = 20
 MAX_PROMISES = 500  # the last invoices that are asked for
 USUAL_FEERATE_PER_KW = 2_500  # of a run's chain without spikes, and of channels that were opened on it
 CLAIM_WEIGHT = 1_103  # of an HTLC-success transaction with a coin that pays for it, and change
@@ -69,12 +69,12 @@ async def check(
             ("no channel closed that nobody asked to close", list(_closed(before, after, ledger))),
             ("graphs agree", await _graphs(stage, len(ledger.closed))),
             (AGREEMENT, await _inside(stage)),
-            ("no invoice forgotten", [complaint async for complaint in lost_invoices(ledger)]),
+            ("no invoice forgotten", [violation async for violation in lost_invoices(ledger)]),
             *more,
         ]
-    complaints = [complaint for _, complaints in found for complaint in complaints]
-    complaints.sort(key=NOT_AT_REST.__eq__)  # it only follows from the others
-    return [Check(text, not complaints) for text, complaints in found], complaints[:MAX_COMPLAINTS]
+    violations = [violation for _, violations in found for violation in violations]
+    violations.sort(key=NOT_AT_REST.__eq__)  # it only follows from the others
+    return [Check(text, not violations) for text, violations in found], violations[:MAX_VIOLATIONS]
 
 
 def _unrecovered(before: BalanceSnapshot, after: BalanceSnapshot, ledger: ExpectedBalances) -> Iterator[str]:

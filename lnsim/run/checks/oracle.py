@@ -115,16 +115,16 @@ def judge(history: ChainHistory) -> OracleVerdict:
     best_sat, least_sat = _claimable(
         closes, min(sum(sat for sat, _ in wallet) for wallet in wallets), lambda c: _cheapest(c, history)
     )
-    complaints = []
+    violations = []
     if at_stake_sat - lost_sat < sure_sat:
-        complaints.append(
+        violations.append(
             f"{len(late)} of {len(htlcs)} HTLCs, worth {lost_sat:,} of {at_stake_sat:,} sat, were not claimed by their "
             f"deadlines; the wallet had {funds_sat:,.0f} sat to spend, and {cost_sat / MARGIN:,.0f} sat claim "
             f"{sure_sat:,} sat at the peak of {peak_per_kw:,} sat/kw"
         )
     return OracleVerdict(
         late,
-        tuple(complaints),
+        tuple(violations),
         at_stake_sat,
         fees_sat,
         lost_sat,

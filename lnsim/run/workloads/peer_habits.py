@@ -77,8 +77,8 @@ class PeerHabitRunner(WorkloadRunner[PeerHabit]):
         await asyncio.sleep(REST_S)
         self._violate(*await unfinished(self._stage, self._ledger, HABIT_PATIENCE_S, mines=True))
 
-    def _violate(self, *complaints: str) -> None:
-        self._ledger.violations.setdefault(LIVENESS, []).extend(complaints)
+    def _violate(self, *violations: str) -> None:
+        self._ledger.violations.setdefault(LIVENESS, []).extend(violations)
 
     async def _use_first_path(self) -> None:
         everybody = [node for group in self._stage.groups.values() for node in group.nodes]

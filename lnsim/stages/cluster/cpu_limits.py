@@ -53,10 +53,10 @@ def quota_use(before: CpuReading, after: CpuReading, cores: float, period_s: flo
 class CpuLimits:
     """A cgroup for each limited process, from `apply` until `lift`."""
 
-    def __init__(self, cluster: ClusterSpec, complain: Callable[[str], None]) -> None:
+    def __init__(self, cluster: ClusterSpec, report_violation: Callable[[str], None]) -> None:
         """Raises Refused where cgroups cannot be used, which it finds out by making and removing each."""
         limits = cpu_limits(cluster)
-        self._complain = complain
+        self._report_violation = report_violation
         self._groups: dict[str, CpuCgroup] = {}
         self._limited: dict[str, ChildProcess] = {}
         self._sampled: dict[str, CpuReading] = {}
@@ -132,4 +132,6 @@ class CpuLimits:
         try:
             self._groups[name].add(pid)
         except OSError as error:
-            self._complain(f"{name} runs without its CPU limit: {self._groups[name].path}: {error.strerror}")
+            self._report_violation(
+                f"{name} runs without its CPU limit: {self._groups[name].path}: {error.strerror}"
+            )

@@ -120,11 +120,11 @@ def check(scenario: Scenario, *, has_chain: bool) -> None:
         raise Refused(
             f"modes: a target is loaded as in cluster mode, and this makes sense in {scenario.modes[0]} mode only"
         )
-    for path, complaint in _complaints(scenario, has_chain=has_chain):
-        raise Refused(f"{path}: {complaint}")
+    for path, error_text in _errors(scenario, has_chain=has_chain):
+        raise Refused(f"{path}: {error_text}")
 
 
-def _complaints(scenario: Scenario, *, has_chain: bool) -> Iterator[tuple[str, str]]:
+def _errors(scenario: Scenario, *, has_chain: bool) -> Iterator[tuple[str, str]]:
     for name, spec in scenario.topology.peers.items():
         if spec.through != DIRECT:
             yield f"topology.peers.{name}.through", "a target is reached at its address"

@@ -97,7 +97,7 @@ class WorldCluster:
             for field in ForwardingPolicy.__struct_fields__
         )
         forwards = ForwardChecker(ForwardingPolicy(*least), self._is_over, lambda: ground.chain.height)
-        self.neighbour = ConformanceChecker(world.complain, forwards)
+        self.neighbour = ConformanceChecker(world.report_violation, forwards)
         self.neighbour.is_confirmed = ground.chain.is_confirmed
 
     async def start(self) -> None:
@@ -188,7 +188,7 @@ class WorldCluster:
             self._leader = process.name
         process.may_end_with = lambda error: isinstance(error, FatalError) and store.is_deposed
         self._world.network.taps[_link(process.name), 0] = partial(
-            FencedLinkTap, self.neighbour, store, self._world.complain
+            FencedLinkTap, self.neighbour, store, self._world.report_violation
         )
         own = replace(self._config, data_dir=str(self._config.directory / process.name), database=SHARED)
         return self._lead(runtime, store, own)
@@ -340,11 +340,11 @@ class FencedLinkTap(LinkTap):
     """The conformance tap on a link of a backend that has a standby."""
 
     def __init__(
-        self, neighbour: ConformanceChecker, store: LeasedStore, complain: Callable[[str], None]
+        self, neighbour: ConformanceChecker, store: LeasedStore, report_violation: Callable[[str], None]
     ) -> None:
         super().__init__(neighbour)
         self._store = store
-        self._complain = complain
+        self._report_violation = report_violation
 
     def heard(self, data: bytes) -> None:
         """Ignores what reaches the backend after it has lost the lease."""
@@ -355,7 +355,7 @@ class FencedLinkTap(LinkTap):
         if not self._store.is_deposed:
             super().said(data)
         elif not all(_turns_away(kind, body) for kind, body in self._out.receive(data)):
-            self._complain(
+            self._report_violation(
                 f"the backend of term {self._store.epoch} speaks to {self._frontend_id or 'a frontend'}, and another one leads"
             )
 

@@ -123,8 +123,10 @@ class WorldStage(Stage):
         self.frontends = self._hub.frontends
         self._gauges = ProcessSampler(recorder, self.world.loop.time)
         self._peers = WorldPeers(self.world, self._chain, self._plant)
-        self.overheard = ErrorLogChecker(self.world.complain, self._honest, self._has_lost_data)
-        self.audit = StateAudit(self._backends, self.world.reader, self.world.complain, self._has_lost_data)
+        self.overheard = ErrorLogChecker(self.world.report_violation, self._honest, self._has_lost_data)
+        self.audit = StateAudit(
+            self._backends, self.world.reader, self.world.report_violation, self._has_lost_data
+        )
         self.host = WorldHost(
             self._hub, self._chain, self._backends, self._track_builtin, has_market=has_market
         )
@@ -137,7 +139,9 @@ class WorldStage(Stage):
         for cluster in self._clusters.values():
             await cluster.start()
         if self._purse:
-            await self._control.fund_builtin(HUB, self._hub.api.call, self._purse, MINER, self.world.complain)
+            await self._control.fund_builtin(
+                HUB, self._hub.api.call, self._purse, MINER, self.world.report_violation
+            )
             self.host.builtin = self._control.builtin[HUB]
         self.hub_id = self._hub.node_id
         if self.scenario.topology.cluster.tower:
@@ -254,7 +258,7 @@ class WorldStage(Stage):
     def _track_builtin(self) -> BuiltinWalletTracker:
         """Start to track the hub's built-in wallet, after a wallet migration."""
         self._control.migrated.add(HUB)
-        return self._control.track_builtin(HUB, self._hub.api.call, self.world.complain)
+        return self._control.track_builtin(HUB, self._hub.api.call, self.world.report_violation)
 
     def _has_lost_data(self) -> bool:
         return self.host.has_lost_data

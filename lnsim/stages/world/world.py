@@ -11,7 +11,7 @@ from typing import Any
 
 import psutil
 
-from lnsim.scenario.stage import MAX_COMPLAINTS
+from lnsim.scenario.stage import MAX_VIOLATIONS
 from lnsim.stages.world.database import WorldStore
 from lnsim.stages.world.loop import ScheduledCallback, VirtualLoop
 from lnsim.stages.world.machine import DiskError
@@ -36,7 +36,7 @@ class World:
         self.trace = WorldTrace(loop.time, trace_file)
         self.network = WorldNetwork(loop, self.trace, str(seed))
         self.complaints: list[str] = []  # what must not happen in any run
-        self.before: Callable[[], str] = str  # what had happened before a complaint, in words
+        self.before: Callable[[], str] = str  # what had happened before a violation, in words
         self._lives: dict[str, int] = {}
         # unfinished tasks of dead processes: the garbage collector would run their clean-ups at any moment
         self._abandoned: list[Collection[asyncio.Task[Any]]] = []
@@ -67,7 +67,7 @@ class World:
             self._abandoned.append(process.tasks)
             failure = process.failure
             if not (failure is None or isinstance(failure, DiskError) or process.may_end_with(failure)):
-                self.complain(f"{process.name}: {failure!r}")
+                self.report_violation(f"{process.name}: {failure!r}")
             if on_end is not None:
                 on_end(process)
 
@@ -79,8 +79,8 @@ class World:
         process.detach.append(store.close)
         return store
 
-    def complain(self, text: str) -> None:
-        if len(self.complaints) < MAX_COMPLAINTS:
+    def report_violation(self, text: str) -> None:
+        if len(self.complaints) < MAX_VIOLATIONS:
             self.complaints.append(f"{self.loop.time():.3f} s: {text}{self.before()}")
 
     def _unhandled(self, loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
@@ -88,7 +88,7 @@ class World:
         if isinstance(turn, ScheduledCallback) and isinstance(turn.gate, WorldProcess) and turn.gate.is_over:
             return  # it was killed amid this
         error = context.get("exception")
-        self.complain(f"{context.get('message')}: {error!r}")
+        self.report_violation(f"{context.get('message')}: {error!r}")
 
     def close(self) -> None:
         self.trace.close()

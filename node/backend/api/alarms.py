@@ -54,7 +54,7 @@ def raised_alarms(node: Node) -> Iterator[Alarm]:
     yield from bitcoind_alarms(node)
     yield from member_alarms(node)
     yield from wallet_alarms(node)
-    yield from node.settings.troubles()
+    yield from node.settings.alarms()
     yield from tower_alarms(node)
     yield from _stale(node)
     yield from wait_alarms(node)
@@ -156,7 +156,7 @@ def _zero_conf(node: Node) -> Iterator[Alarm]:
             "`lnnode bump-tx` speeds it up by CPFP; never replace it",
             urgent=False,
         )
-    for txid, why in islice(node.chain.funding_cpfp.obstacles.items(), MAX_NAMED):
+    for txid, why in islice(node.chain.funding_cpfp.delay_reasons.items(), MAX_NAMED):
         yield ZeroConfCpfpShort(
             f"HTLCs near their expiry need our funding {txid[::-1].hex()} to confirm, and CPFP falls short: {why}",
             "the node tries again with each block; `lnnode bump-tx` can pay more. Never replace it",
@@ -290,17 +290,17 @@ class ReserveUnusable(Alarm, subject=Subject.WALLET):
 
 
 def _chain(node: Node) -> Iterator[Alarm]:
-    trouble, reserve = node.chain.health.trouble, node.chain.reserve
-    if trouble:
+    chain_problem, reserve = node.chain.health.problem, node.chain.reserve
+    if chain_problem:
         yield ChainBehind(
-            f"no new channels and payments: {trouble.text}",
+            f"no new channels and payments: {chain_problem.text}",
             "check bitcoind's peers and free disk space, and the clock",
         )
     if not node.chain.health.sees_mempool:
         yield MempoolNotPublished(NO_ZMQ_WARNING, ZMQ_REMEDY)
-    if obstacle := node.chain.health.zero_fee_obstacle:
+    if problem := node.chain.health.zero_fee_problem:
         count = sum(record.channel.type.zero_fee for record in node.channels.by_id.values())
-        text = f"{obstacle}: no zero-fee channel is opened, and the {count} that exist cannot be force-closed"
+        text = f"{problem}: no zero-fee channel is opened, and the {count} that exist cannot be force-closed"
         yield ZeroFeeUnsupported(text, UPGRADE_BITCOIND, urgent=count > 0)
     wanted_sat = reserve.wanted_sat()
     if reserve.wallet_sat is not None and reserve.wallet_sat < wanted_sat:
@@ -385,8 +385,8 @@ class WalletCannotPayFees(Alarm, subject=Subject.WALLET):
 
 def _wallet(node: Node) -> Iterator[Alarm]:
     wallet = node.chain.wallet
-    if wallet.trouble is not None:
-        what, remedy = wallet.trouble.value
+    if wallet.problem is not None:
+        what, remedy = wallet.problem.value
         cost = "commitments cannot be fee-bumped by CPFP, nor HTLCs claimed from ours"
         yield WalletUnusable(f'the wallet "{wallet.name}" {what}: {cost}', remedy)
     if wallet.replaced_height is not None:

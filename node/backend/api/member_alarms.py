@@ -121,13 +121,13 @@ def member_alarms(node: Node) -> Iterator[Alarm]:
     yield from member_host_alarms(node)
     if tls is None:
         return
-    if tls.list_trouble:
+    if tls.crl_error:
         yield RevocationListUnusable(
-            f"no frontend is admitted: {tls.list_trouble}", "copy revoked.pem from the CA's directory"
+            f"no frontend is admitted: {tls.crl_error}", "copy revoked.pem from the CA's directory"
         )
-    if trouble := membership.failure or tls.files_trouble:
+    if error_text := membership.failure or tls.files_error:
         yield CertificateNotInUse(
-            f"this backend's new certificate is not in use: {trouble}",
+            f"this backend's new certificate is not in use: {error_text}",
             "fix it before the next restart",
             urgent=False,
         )
@@ -150,7 +150,7 @@ def member_alarms(node: Node) -> Iterator[Alarm]:
                 _start_or_remove(row.name),
                 urgent=False,
             )
-        if row.role == "tower" and row.name not in towers and (why := membership.tower_trouble(row.name)):
+        if row.role == "tower" and row.name not in towers and (why := membership.tower_error(row.name)):
             yield TowerNotInUse(
                 f'the tower "{row.name}" is not in use: {printable(why)}',
                 _start_or_remove(row.name),

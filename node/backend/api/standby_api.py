@@ -54,7 +54,7 @@ class StandbyApi:
         self._database_failure = ""
         self._alarm_log = AlarmLog()
 
-    def database_trouble(self, why: str) -> None:
+    def note_database_error(self, why: str) -> None:
         """Why the database cannot be used; empty once it can."""
         if why != self._database_failure:
             self._database_failure = why
@@ -70,7 +70,7 @@ class StandbyApi:
             while self._under_way:
                 self._under_way.pop().reschedule(0)
         self._leader = leader
-        self.database_trouble("")  # it has just read the lease
+        self.note_database_error("")  # it has just read the lease
 
     def lead(self, api: ApiServer) -> None:
         """From now on this backend answers by itself, also the calls that are waiting."""

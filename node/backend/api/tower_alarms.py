@@ -16,7 +16,7 @@ def tower_state(node: Node, tower: TowerUploader) -> tuple[str, str]:
     """As the API shows it, and why it fails."""
     if not tower.record.is_active:
         return "inactive", ""
-    if failure := tower.failure or node.membership.tower_trouble(tower.record.member):
+    if failure := tower.failure or node.membership.tower_error(tower.record.member):
         return "failing", printable(failure)
     if tower.backlog and node.runtime.monotonic() - tower.caught_up_s >= LAGGING_S:
         return "lagging", ""

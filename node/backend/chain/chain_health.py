@@ -119,7 +119,7 @@ class ChainHealth:
         """`failure` returns why bitcoind is unreachable, or None."""
         self.sees_mempool = True  # bitcoind publishes each transaction over ZMQ
         self.is_blocks_only = False
-        self.zero_fee_obstacle = (
+        self.zero_fee_problem = (
             ""  # why bitcoind cannot broadcast zero-fee commitments, if the node needs that
         )
         self.lost_blocks = 0  # as in ChainSyncState
@@ -150,7 +150,7 @@ class ChainHealth:
         return self._runtime.monotonic() - self._sight.block_s
 
     @property
-    def trouble(self) -> ChainProblem | None:
+    def problem(self) -> ChainProblem | None:
         return diagnose(self._now(), self._runtime.monotonic(), self._max_gap_s)
 
     def _now(self) -> ChainSyncState:
@@ -168,34 +168,34 @@ class ChainHealth:
     @property
     def missed_blocks(self) -> int:
         """How far the real tip is, or may be, above ours, even if that is too little to be a problem."""
-        trouble = self.trouble
-        return max(self._lag().unread, self.lost_blocks, 0 if trouble is None else trouble.missed_blocks)
+        problem = self.problem
+        return max(self._lag().unread, self.lost_blocks, 0 if problem is None else problem.missed_blocks)
 
     @property
     def stale_height_problem(self) -> ChainProblem | None:
         """The problem that makes our height too unreliable for new HTLCs, if any."""
-        trouble = self.trouble
-        return trouble if trouble is not None and trouble.is_height_stale else None
+        problem = self.problem
+        return problem if problem is not None and problem.is_height_stale else None
 
     def check_channels(self) -> None:
         """Raise Refused if no channel may be opened now. Unread blocks do not count: we read them at once."""
-        trouble = diagnose(replace(self._now(), unread=0), self._runtime.monotonic(), self._max_gap_s)
-        if trouble is not None:
-            raise Refused(f"no new channels now: {trouble.text}")
+        problem = diagnose(replace(self._now(), unread=0), self._runtime.monotonic(), self._max_gap_s)
+        if problem is not None:
+            raise Refused(f"no new channels now: {problem.text}")
 
     def check_htlcs(self) -> None:
         """Raise Refused if no new HTLC may be offered now."""
-        if (trouble := self.stale_height_problem) is not None:
-            raise Refused(f"no new payments now: {trouble.text}")
+        if (problem := self.stale_height_problem) is not None:
+            raise Refused(f"no new payments now: {problem.text}")
 
     def on_tick(self) -> None:
         """Log a change of health."""
-        trouble = self.trouble
-        cause = None if trouble is None else trouble.cause
+        problem = self.problem
+        cause = None if problem is None else problem.cause
         if cause == self._said:
             return
         self._said = cause
-        if trouble is None:
+        if problem is None:
             log.info("chain_well")
         else:
-            log.error("chain_trouble", cause=cause, text=trouble.text, remedy=REMEDY)
+            log.error("chain_trouble", cause=cause, text=problem.text, remedy=REMEDY)

@@ -21,7 +21,7 @@ from node.backend.wait_table import WaitKind
 from node.errors import Misconfigured, Refused
 from node.runtime import logs
 from node.runtime.config.model import BackendConfig
-from node.runtime.start_obstacle import StartObstacle
+from node.runtime.start_obstacle import StartProblem
 
 RETRY_S = WaitKind.BITCOIND_START.deadline.s
 LOG_EVERY = 60  # tries between two log lines about the wait
@@ -51,7 +51,7 @@ class BitcoindStartupInfo(Struct, frozen=True):
     wallet_script: bytes  # receives closes; empty if the wallet gave none
     sees_mempool: bool  # bitcoind publishes each transaction over ZMQ
     is_blocks_only: bool = False
-    zero_fee_obstacle: str = ""
+    zero_fee_problem: str = ""
 
 
 def max_gap_s(config: BackendConfig) -> float | None:
@@ -85,7 +85,7 @@ async def check_blocks_only(client: ChainClient, *, before: bool) -> bool:
     return before if found is None else found
 
 
-async def zero_fee_obstacle(client: ChainClient, *, before: str = "") -> str:
+async def zero_fee_problem(client: ChainClient, *, before: str = "") -> str:
     """Why bitcoind cannot broadcast zero-fee commitments; empty if it can, and `before` if the call fails."""
     try:
         return _too_old_for_zero_fee(await client.version())
@@ -100,9 +100,9 @@ def _too_old_for_zero_fee(version: int) -> str:
     return f"bitcoind is Bitcoin Core {version}, which does not relay zero-fee commitments"
 
 
-async def bitcoind_obstacles(
+async def bitcoind_problems(
     client: ChainClient, config: BackendConfig, *, has_channels: bool
-) -> list[StartObstacle]:
+) -> list[StartProblem]:
     """What keeps a backend from starting on this bitcoind now. It changes nothing, and does not wait.
 
     Raises Refused if bitcoind does not answer.
@@ -111,22 +111,22 @@ async def bitcoind_obstacles(
     if genesis != CHAIN_HASHES[config.network]:
         actual = next((name for name, known in CHAIN_HASHES.items() if known == genesis), "another chain")
         text = f"network: is {config.network}, and bitcoind at {config.bitcoind.url} is on {actual}"
-        return [StartObstacle(text, "correct network, or bitcoind.url")]
+        return [StartProblem(text, "correct network, or bitcoind.url")]
     state = await client.state()
-    obstacles = [_sync_obstacle(state, config), _pruning_obstacle(state, config)]
+    problems = [_sync_problem(state, config), _pruning_problem(state, config)]
     # With channels it is an alarm instead, since they must be defended.
     if config.features.zero_fee_commitments and not has_channels:
-        obstacles.append(await _version_obstacle(client))
-    return [obstacle for obstacle in obstacles if obstacle is not None]
+        problems.append(await _version_problem(client))
+    return [problem for problem in problems if problem is not None]
 
 
-def _sync_obstacle(state: ChainState, config: BackendConfig) -> StartObstacle | None:
+def _sync_problem(state: ChainState, config: BackendConfig) -> StartProblem | None:
     if state.headers - state.tip.height > MAX_BEHIND:
-        return StartObstacle(f"block {state.tip.height} of {state.headers}", "", is_passing=True)
+        return StartProblem(f"block {state.tip.height} of {state.headers}", "", is_passing=True)
     if state.headers == 0 and config.network != "regtest":
-        return StartObstacle("it has no headers yet", "if that lasts, check its peers", is_passing=True)
+        return StartProblem("it has no headers yet", "if that lasts, check its peers", is_passing=True)
     if state.downloading and download_matters(max_gap_s(config)):
-        return StartObstacle(
+        return StartProblem(
             f"the last block that it knows, {state.tip.height}, is more than a day old",
             "where that is usual, set bitcoind.max_block_gap_s",
             is_passing=True,
@@ -134,23 +134,23 @@ def _sync_obstacle(state: ChainState, config: BackendConfig) -> StartObstacle | 
     return None
 
 
-def _pruning_obstacle(state: ChainState, config: BackendConfig) -> StartObstacle | None:
+def _pruning_problem(state: ChainState, config: BackendConfig) -> StartProblem | None:
     if state.pruned_below is None or config.assume_channels_valid:
         return None
     gone = f"blocks below {state.pruned_below} are gone" if state.pruned_below else "older blocks will go"
-    return StartObstacle(
+    return StartProblem(
         f"bitcoind.url: this bitcoind is pruned, its {gone}, and public channels can't be looked up",
         "set prune=0 in bitcoin.conf and start it with -reindex, or set assume_channels_valid: true",
     )
 
 
-async def _version_obstacle(client: ChainClient) -> StartObstacle | None:
+async def _version_problem(client: ChainClient) -> StartProblem | None:
     try:
         why = _too_old_for_zero_fee(await client.version())
     except (BitcoindRpcError, CredentialsRefused):  # an rpcwhitelist; an outage is the caller's to retry
         why = UNKNOWN_VERSION
     remedy = f"{UPGRADE_BITCOIND}, or set it to false"
-    return StartObstacle(f"features.zero_fee_commitments: {why}", remedy) if why else None
+    return StartProblem(f"features.zero_fee_commitments: {why}", remedy) if why else None
 
 
 class BitcoindStartupCheck:
@@ -198,12 +198,12 @@ class BitcoindStartupCheck:
     async def _ask(self) -> BitcoindStartupInfo | str:
         """The result of the checks, or a description of bitcoind's sync progress."""
         client, config = self._client, self._config
-        obstacles = await bitcoind_obstacles(client, config, has_channels=self._has_channels())
-        for obstacle in obstacles:
-            if not obstacle.is_passing:
-                raise Misconfigured(str(obstacle))
-        if obstacles:
-            return str(obstacles[0])
+        problems = await bitcoind_problems(client, config, has_channels=self._has_channels())
+        for problem in problems:
+            if not problem.is_passing:
+                raise Misconfigured(str(problem))
+        if problems:
+            return str(problems[0])
         state = await client.state()
         if state.pruned_below is not None:
             log.warning("bitcoind_is_pruned", below=state.pruned_below)
@@ -214,7 +214,7 @@ class BitcoindStartupCheck:
             await self._wallet_script(),
             await self._sees_mempool(),
             blocks_only,
-            await zero_fee_obstacle(client, before=UNKNOWN_VERSION) if needs_zero_fee else "",
+            await zero_fee_problem(client, before=UNKNOWN_VERSION) if needs_zero_fee else "",
         )
 
     async def _sees_mempool(self) -> bool:

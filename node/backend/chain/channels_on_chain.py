@@ -18,7 +18,7 @@ from node.backend.chain.chain_start import (
     check_blocks_only,
     max_gap_s,
     tip_age_s,
-    zero_fee_obstacle,
+    zero_fee_problem,
 )
 from node.backend.chain.channel_lookup import ScidLookup
 from node.backend.chain.commitment_fees import CommitmentFeeUpdater
@@ -189,7 +189,7 @@ class ChainService:
         self._watcher.start(found.state.tip)
         age_s = tip_age_s(self._config, found, self._runtime.now())
         self.health.start(age_s, sees_mempool=found.sees_mempool, is_blocks_only=found.is_blocks_only)
-        self.health.zero_fee_obstacle = found.zero_fee_obstacle
+        self.health.zero_fee_problem = found.zero_fee_problem
         self.wallet.start(found.wallet_script)
         self.sweeper.start(self.height)
         self.stress.start()
@@ -227,9 +227,9 @@ class ChainService:
             return "the channel's funding output may be spent, and the rescan has yet to tell"
         if self.conflicts.is_conflicted(self._channels.by_id.get(channel_id)):
             return "the channel's funding transaction was double-spent"
-        trouble = self.health.stale_height_problem
+        problem = self.health.stale_height_problem
         # a long gap between blocks may be chance: a payment to us then only needs a later expiry
-        return None if trouble is None or (is_final and trouble.cause == STALLED) else trouble.text
+        return None if problem is None or (is_final and problem.cause == STALLED) else problem.text
 
     def can_claim(self, key: HtlcKey, outgoing: ChannelId | None = None) -> bool:
         return self.stress.limit is None or self.stress.limit.admits(key, outgoing)
@@ -315,15 +315,15 @@ class ChainService:
         """Bitcoind may be replaced while we run, and zero-fee channels outlive the setting."""
         health, records = self.health, self._channels.by_id.values()
         if self._config.features.zero_fee_commitments or any(each.channel.type.zero_fee for each in records):
-            health.zero_fee_obstacle = await zero_fee_obstacle(self._client, before=health.zero_fee_obstacle)
+            health.zero_fee_problem = await zero_fee_problem(self._client, before=health.zero_fee_problem)
         else:
-            health.zero_fee_obstacle = ""
+            health.zero_fee_problem = ""
 
     async def check_wallet(self) -> None:
         """Check the wallet, and run the sweeper if its health changed: sweeps may be waiting for it."""
-        before = self.wallet.trouble
+        before = self.wallet.problem
         await self.wallet.look(self.height)
-        if before is not self.wallet.trouble:
+        if before is not self.wallet.problem:
             self.sweeper.look()
 
     async def use_builtin_wallet(self) -> None:

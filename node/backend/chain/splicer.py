@@ -80,11 +80,11 @@ class Splicer:
         record: ChannelRecord,
         wanted: SpliceRequest,
         options: FundingTxOptions,
-        objection: Callable[[], str] = str,
+        rejection_reason: Callable[[], str] = str,
     ) -> SharedTransaction:
         """Splice, and return once the transaction is broadcast. Raises Refused.
 
-        `objection` returns a reason not to begin after all. The caller holds `chain.precedence`.
+        `rejection_reason` returns a reason not to begin after all. The caller holds `chain.precedence`.
         """
         rate = options.feerate_per_kw or self._chain.feerate_per_kw
         channel = record.channel
@@ -93,7 +93,9 @@ class Splicer:
         if previous and not options.feerate_per_kw:
             rate = max(rate, _rbf_feerate_for_fee(previous[-1]))
         async with self._funds(wanted.in_sat):
-            return await self._run(record, wanted, replace(options, feerate_per_kw=rate), previous, objection)
+            return await self._run(
+                record, wanted, replace(options, feerate_per_kw=rate), previous, rejection_reason
+            )
 
     async def bump(self, record: ChannelRecord, options: FundingTxOptions) -> SharedTransaction:
         """Replace the pending splice, with the same amount and outputs of ours. Otherwise as `splice`."""
@@ -124,7 +126,7 @@ class Splicer:
         wanted: SpliceRequest,
         options: FundingTxOptions,
         previous: tuple[SharedTransaction, ...],
-        objection: Callable[[], str],
+        rejection_reason: Callable[[], str],
     ) -> SharedTransaction:
         assert options.feerate_per_kw is not None
         self._chain.health.check_channels()
@@ -149,12 +151,14 @@ class Splicer:
                 command = replace(
                     command, contribution=await self._chain.contributions.select(record, request)
                 )
-            return await self._outcome(record, self._start(record, command, wanted, options, objection))
+            return await self._outcome(
+                record, self._start(record, command, wanted, options, rejection_reason)
+            )
         finally:
             self._busy.discard(record)
 
-    def _check(self, record: ChannelRecord, objection: Callable[[], str]) -> None:
-        if why := self._chain.htlc_refusal(record.channel.channel_id) or objection():
+    def _check(self, record: ChannelRecord, rejection_reason: Callable[[], str]) -> None:
+        if why := self._chain.htlc_refusal(record.channel.channel_id) or rejection_reason():
             raise Refused(why)
 
     def _command(self, wanted: SpliceRequest, feerate_per_kw: int, *, is_rbf: bool) -> ev.StartSplice:
@@ -175,13 +179,13 @@ class Splicer:
         command: ev.StartSplice,
         wanted: SpliceRequest,
         options: FundingTxOptions,
-        objection: Callable[[], str],
+        rejection_reason: Callable[[], str],
     ) -> asyncio.Future[fx.CommandReply]:
         """Hand the command to the channel, which releases its UTXOs from then on. Raises Refused."""
         try:
             check_start(record.channel, command, self._channels.policy)
             _check_fee(command, wanted, options.max_fee_sat, record.channel)
-            self._check(record, objection)
+            self._check(record, rejection_reason)
         except Refused:
             if wanted.in_sat:
                 self._chain.contributions.release(record)

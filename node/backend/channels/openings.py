@@ -256,8 +256,8 @@ class ChannelOpener:
             raise Refused(
                 "channel_type: zero_fee_commitments needs features.zero_fee_commitments; use anchors"
             )
-        if obstacle := self._chain.health.zero_fee_obstacle:
-            raise Refused(f"channel_type: {obstacle}; use anchors")
+        if problem := self._chain.health.zero_fee_problem:
+            raise Refused(f"channel_type: {problem}; use anchors")
 
     # outgoing opens
 
@@ -450,7 +450,7 @@ class ChannelOpener:
         return OpenContext(
             remote_node_id=session.node_id,
             params=params,
-            features=replace(features, zero_fee=False) if self._chain.health.zero_fee_obstacle else features,
+            features=replace(features, zero_fee=False) if self._chain.health.zero_fee_problem else features,
             alias=self.new_alias(),
             height=self._chain.height,
             allows_zero_conf=self._channels.policy.trusts(session.node_id),

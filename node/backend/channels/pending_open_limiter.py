@@ -36,7 +36,7 @@ log = logs.get("places")
 class ChainHealthCheck(Protocol):
     """Checks that our view of the chain is current."""
 
-    zero_fee_obstacle: str
+    zero_fee_problem: str
 
     def check_channels(self) -> None:
         """Raise Refused if no channel may be opened now."""

@@ -18,7 +18,7 @@ class OnionAddressFile:
     def __init__(self, runtime: Runtime, path: Path) -> None:
         self._runtime = runtime
         self._path = path
-        self._complaint = ""
+        self._last_error = ""
         self._looking = False
 
     async def look(self) -> str:
@@ -29,19 +29,19 @@ class OnionAddressFile:
         try:
             found = await self._runtime.run_blocking("onion file", partial(_read, self._path))
         except (OSError, Refused) as error:
-            self._complain(error)
+            self._log_error(error)
             return ""
         finally:
             self._looking = False
-        self._complaint = ""
+        self._last_error = ""
         return found
 
-    def _complain(self, error: Exception) -> None:
+    def _log_error(self, error: Exception) -> None:
         """Once for each cause."""
-        complaint = getattr(error, "strerror", None) or str(error)
-        if complaint != self._complaint:
-            log.warning("no_onion_address", file=str(self._path), why=complaint, remedy="is lntor running?")
-        self._complaint = complaint
+        error_text = getattr(error, "strerror", None) or str(error)
+        if error_text != self._last_error:
+            log.warning("no_onion_address", file=str(self._path), why=error_text, remedy="is lntor running?")
+        self._last_error = error_text
 
 
 def onion_address(text: str) -> str:

@@ -289,9 +289,11 @@ class JitChannels:
         choices = ChannelOverrides(
             zero_conf=True, max_to_self_delay=delay, fees=PolicyOverride(disabled=True)
         )
-        objection, fee_msat = partial(self._objection, order), _fee_msat(params, parts)
+        rejection_reason, fee_msat = partial(self._rejection_reason, order), _fee_msat(params, parts)
         try:
-            await self._supply.open(order, session, capacity_sat, choices, objection, fee_msat=fee_msat)
+            await self._supply.open(
+                order, session, capacity_sat, choices, rejection_reason, fee_msat=fee_msat
+            )
         except Refused as error:
             log.warning("lsp_not_opened", order=order.order_id, peer=order.node_id.hex(), error=str(error))
             is_rejected = peer.errors is not errors
@@ -304,7 +306,7 @@ class JitChannels:
         if self._current(order).is_published and not self._htlcs.resting:
             self._advance(order)
 
-    def _objection(self, order: ChannelOrder, channel: Channel) -> str:
+    def _rejection_reason(self, order: ChannelOrder, channel: Channel) -> str:
         """Why not to fund the channel after all; empty if there is no reason."""
         parts = self._payment(order, None)
         if not parts or not all(map(self._can_wait, parts)) or self._is_underpriced(order, channel, parts):

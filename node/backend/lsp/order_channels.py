@@ -71,20 +71,22 @@ class OrderChannelOpener:
         session: Session,
         capacity_sat: int,
         choices: ChannelOverrides,
-        objection: Callable[[Channel], str],
+        rejection_reason: Callable[[Channel], str],
         *,
         fee_msat: int,
         announce: bool = False,
     ) -> None:
         """Open the order's channel. Raises Refused.
 
-        `objection` returns a reason not to fund it, once the client's accept_channel has given its limits.
+        `rejection_reason` returns a reason not to fund it, once the client's accept_channel has given its limits.
         """
         purse = FundingTxOptions(max_fee_sat=max_funding_fee_sat(fee_msat, self.config.chain_fee_percent))
         async with self._chain.precedence.sale():
             opened = self._opened
             try:
-                await self._open(order, session, capacity_sat, choices, objection, purse, announce=announce)
+                await self._open(
+                    order, session, capacity_sat, choices, rejection_reason, purse, announce=announce
+                )
             except Refused as error:
                 is_contended = self._opened != opened or self._funding - {order.alias}
                 self._funding.discard(order.alias)
@@ -104,7 +106,7 @@ class OrderChannelOpener:
         session: Session,
         capacity_sat: int,
         choices: ChannelOverrides,
-        objection: Callable[[Channel], str],
+        rejection_reason: Callable[[Channel], str],
         purse: FundingTxOptions,
         *,
         announce: bool,
@@ -113,7 +115,7 @@ class OrderChannelOpener:
 
         def fund(wants: FundingRequests) -> None:
             ((record, _),) = wants
-            if why := objection(record.channel):
+            if why := rejection_reason(record.channel):
                 self._channels.tell(lambda: self._channels.apply_all([record], ev.AbandonOpening(why)))
             elif chain.sweeper.open.lacking_sat:
                 # clients that never sign could keep the UTXOs locked for as long as they like
@@ -140,7 +142,7 @@ class OrderChannelOpener:
         await chain.publisher.tried(record.channel.funded.funding.txid)
 
     async def grow(
-        self, order: ChannelOrder, sat: int, objection: Callable[[], str], *, announce: bool
+        self, order: ChannelOrder, sat: int, rejection_reason: Callable[[], str], *, announce: bool
     ) -> bool:
         """Fill the order by a splice into a channel of its client. Returns False if one must be opened."""
         if self.is_splicing(order):
@@ -150,7 +152,7 @@ class OrderChannelOpener:
         if record is not None and self.config.grow_by_splice:
             limit_sat = max_funding_fee_sat(order.fee_msat or 0, self.config.chain_fee_percent)
             async with self._chain.precedence.sale():
-                order = await self._splice(order, record, sat, limit_sat, objection)
+                order = await self._splice(order, record, sat, limit_sat, rejection_reason)
             await self._look(order)
         if order.splice is not None and not self.is_splicing(order) and self._orders.splice(order) is None:
             order = self._orders.put(replace(order, splice=None))
@@ -162,13 +164,13 @@ class OrderChannelOpener:
         record: ChannelRecord,
         sat: int,
         limit_sat: int | None,
-        objection: Callable[[], str],
+        rejection_reason: Callable[[], str],
     ) -> ChannelOrder:
         def begin() -> str:
             """The order is stored with the splice's first message, so that no restart fills it twice."""
             if self._chain.sweeper.open.lacking_sat:
                 return "force closes need the wallet's UTXOs for their fees"
-            if not (why := objection()):
+            if not (why := rejection_reason()):
                 place = record.channel.channel_id, current(record.channel).index + 1
                 self._orders.put(replace(order, splice=place, splice_label=order.alias))
             return why

@@ -148,9 +148,9 @@ class PrepaidChannels:
         if session is None:  # blip51.open.connected
             return
         choices = ChannelOverrides(allows_zero_conf=True, max_to_self_delay=self.config.max_to_self_delay)
-        objection, announce = partial(self._objection, order), asked.announce_channel
+        rejection_reason, announce = partial(self._rejection_reason, order), asked.announce_channel
         capacity_sat, fee_msat = int(asked.lsp_balance_sat), order.fee_msat or 0
-        if await self._supply.grow(order, capacity_sat, objection, announce=announce):
+        if await self._supply.grow(order, capacity_sat, rejection_reason, announce=announce):
             return
         try:
             await self._supply.open(
@@ -158,7 +158,7 @@ class PrepaidChannels:
                 session,
                 capacity_sat,
                 choices,
-                lambda _: objection(),
+                lambda _: rejection_reason(),
                 fee_msat=fee_msat,
                 announce=announce,
             )
@@ -180,7 +180,7 @@ class PrepaidChannels:
             return IN_MAINTENANCE
         return CLIENT_AWAY if self._runtime.now() >= order.expires_s else ""
 
-    def _objection(self, order: ChannelOrder) -> str:
+    def _rejection_reason(self, order: ChannelOrder) -> str:
         row = self._receiving.held().get(_order_params(order).payment_hash)
         if row is None or row.is_in_doubt or row.state.stranded_msat:
             return "the payment is gone"

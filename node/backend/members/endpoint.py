@@ -34,7 +34,7 @@ from node.runtime.membership.join_protocol import (
 from node.runtime.runtime import Runtime
 from node.runtime.tls.certificates import MemberRole, member_of, read_certificate, requested_key
 
-MAX_TROUBLE = 300  # characters
+MAX_ERROR_CHARACTERS = 300  # characters
 ROLES = {
     "frontend": MemberRole.FRONTEND,
     "standby": MemberRole.BACKEND,
@@ -97,7 +97,7 @@ class JoinEndpoint:
                 log.warning("join_refused", address=request.source, code=error.error_code.value)
             return _failure(error)
         except Exception:  # an unauthenticated request must not stop the backend
-            log.exception("api_error", call=request.path[:MAX_TROUBLE])
+            log.exception("api_error", call=request.path[:MAX_ERROR_CHARACTERS])
             return _failure(Refused("internal error, see the log", error_code=ErrorCode.INTERNAL_ERROR))
         if isinstance(answer, bytes):
             return HttpsResponse(200, answer, "application/x-pem-file")
@@ -236,8 +236,8 @@ class JoinEndpoint:
             self._registry.keep(row._replace(source=source))
             self._membership.reports[row.name] = MemberReport(
                 self._runtime.now(),
-                request.trouble[:MAX_TROUBLE],
-                (warning or request.warning)[:MAX_TROUBLE],
+                request.trouble[:MAX_ERROR_CHARACTERS],
+                (warning or request.warning)[:MAX_ERROR_CHARACTERS],
                 request.backup_id,
                 request.version,
                 request.tower_key,

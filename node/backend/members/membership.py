@@ -206,7 +206,7 @@ class ClusterMembership:
 
     def _can_load(self) -> bool:
         """At the start a new certificate costs less than finding out."""
-        return self.tls is not None and not self.tls.files_trouble
+        return self.tls is not None and not self.tls.files_error
 
     def roster(self, row: MemberRow) -> Roster:
         """What this member needs to know, and no more."""
@@ -306,7 +306,7 @@ class ClusterMembership:
             found[row.name] = (key, address) if address and is_valid_point(key) else None
         return found
 
-    def tower_trouble(self, name: str) -> str:
+    def tower_error(self, name: str) -> str:
         """Why this member would not punish a breach now. Empty also for a name that is no member's."""
         row, report = self.registry.rows.get(name), self.reports.get(name)
         if row is None or self.state(row) != "down" or self._runtime.now() - self.since_s < DOWN_AFTER_S:

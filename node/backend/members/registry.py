@@ -87,11 +87,11 @@ class MemberRegistry:
 
     def check(self, member: MemberIdentity) -> None:
         """Raises Refused for the holder of this certificate."""
-        if objection := self._objection(member):
+        if reason := self._rejection_reason(member):
             remedy = "join again with a new token" if self._is_managed else "issue it a new certificate"
-            raise Refused(f'"{member.name}" {objection}; {remedy}', error_code=ErrorCode.MEMBER_REMOVED)
+            raise Refused(f'"{member.name}" {reason}; {remedy}', error_code=ErrorCode.MEMBER_REMOVED)
 
-    def _objection(self, member: MemberIdentity) -> str:
+    def _rejection_reason(self, member: MemberIdentity) -> str:
         row = self.rows.get(member.name)
         if since_s := self._revoked_s.get(f"{member.serial:x}"):
             return f"is revoked since {day(since_s)}"

@@ -26,28 +26,28 @@ class TransientErrorReconnects:
     """Mutable; kept by the switchboard."""
 
     def __init__(self) -> None:
-        self._troubles: dict[NodeId, _ErrorBackoff] = {}
+        self._backoffs: dict[NodeId, _ErrorBackoff] = {}
 
     @property
     def persistent(self) -> list[NodeId]:
         """Peers whose errors go on, although we have reconnected several times."""
-        return [node_id for node_id, each in self._troubles.items() if each.count >= PERSISTENT_ERRORS]
+        return [node_id for node_id, each in self._backoffs.items() if each.count >= PERSISTENT_ERRORS]
 
     def plan(self, session: Session, now_s: float) -> None:
         """A channel waits for the end of this session."""
-        trouble = self._troubles.setdefault(session.node_id, _ErrorBackoff())
-        if trouble.session is not session:
-            trouble.count += 1
-            trouble.session, trouble.due_s = session, now_s + trouble.pause_s
-            trouble.pause_s = min(MAX_PAUSE_S, max(FIRST_PAUSE_S, 2 * trouble.pause_s))
+        backoff = self._backoffs.setdefault(session.node_id, _ErrorBackoff())
+        if backoff.session is not session:
+            backoff.count += 1
+            backoff.session, backoff.due_s = session, now_s + backoff.pause_s
+            backoff.pause_s = min(MAX_PAUSE_S, max(FIRST_PAUSE_S, 2 * backoff.pause_s))
 
     def take_due(self, now_s: float) -> list[Session]:
         """The sessions to end now; some may have ended by themselves."""
         due = []
-        for node_id, trouble in list(self._troubles.items()):
-            if trouble.session is not None and now_s >= trouble.due_s:
-                due.append(trouble.session)
-                trouble.session = None
-            elif now_s >= trouble.due_s + FORGET_AFTER_S:
-                del self._troubles[node_id]
+        for node_id, backoff in list(self._backoffs.items()):
+            if backoff.session is not None and now_s >= backoff.due_s:
+                due.append(backoff.session)
+                backoff.session = None
+            elif now_s >= backoff.due_s + FORGET_AFTER_S:
+                del self._backoffs[node_id]
         return due

@@ -31,7 +31,7 @@ RETRY_S = 0.25
 TURNED_AWAY_S = 2.0  # once may be a server that came up between two questions
 REPEAT_S = 60.0  # a warning that still holds
 
-Trouble = Callable[[str], None]  # is told why the database cannot be used, and "" once it can
+OnDatabaseError = Callable[[str], None]  # is told why the database cannot be used, and "" once it can
 
 log = logs.get("leadership")
 
@@ -43,11 +43,11 @@ async def lead(
     standby: bool,
     on_waiting: OnWaiting | None = None,
     start_check: StartCheck | None = None,
-    on_trouble: Trouble | None = None,
+    on_database_error: OnDatabaseError | None = None,
 ) -> PostgresStore:
     """The node's database, once we lead. Raises Refused where it can't be, or another backend leads and goes on."""
     waiting = StandbyMonitor(config, runtime, on_waiting)
-    waiting.on_trouble = on_trouble
+    waiting.on_database_error = on_database_error
     # A unit that was written before the node had a standby lacks --standby, and would fail after every failover.
     standby = standby or has_other_backends(config)
     return await waiting.until(_lead(config, runtime, waiting, start_check, standby=standby))
@@ -61,17 +61,17 @@ async def _lead(
     *,
     standby: bool,
 ) -> PostgresStore:
-    lease, trouble = LeaderLease(config.database, config.lease_s), waiting.database_trouble
+    lease, on_error = LeaderLease(config.database, config.lease_s), waiting.note_database_error
     patience_s = None if standby else PATIENCE_PERIODS * config.lease_s
     reporter = None
     try:
-        known = await _prepared(config, runtime, lease, _DatabaseRetries(runtime, patience_s, trouble))
+        known = await _prepared(config, runtime, lease, _DatabaseRetries(runtime, patience_s, on_error))
         seed = _checked_seed(config, known, standby=standby)
         reporter = None if seed is None else StandbyReporter(config, runtime, seed, start_check)
         await _taken(
             lease,
             runtime,
-            _DatabaseRetries(runtime, patience_s, trouble),
+            _DatabaseRetries(runtime, patience_s, on_error),
             _StandbyWatermark(config, runtime, None if seed is None else _node_id(seed)),
             partial(_stand_by, lease, reporter, waiting),
         )
@@ -90,8 +90,8 @@ async def _lead(
 class _DatabaseRetries:
     """Failed calls of a backend that waits: each is reported, and retried unless an operator is needed."""
 
-    def __init__(self, runtime: Runtime, patience_s: float | None, trouble: Trouble) -> None:
-        self._trouble = trouble
+    def __init__(self, runtime: Runtime, patience_s: float | None, on_error: OnDatabaseError) -> None:
+        self._on_error = on_error
         self._clock = runtime.monotonic
         self._end_s = None if patience_s is None else self._clock() + patience_s
         self._turned_away_s: float | None = None
@@ -103,12 +103,12 @@ class _DatabaseRetries:
 
     def succeeded(self) -> None:
         self._turned_away_s, self._said = None, ("", 0.0)
-        self._trouble("")
+        self._on_error("")
 
     async def failed(self, error: psycopg.Error) -> None:
         """Returns when it is time to try again. Raises Refused."""
         now_s, text = self._clock(), text_of(error)
-        self._trouble(f"database: {text}")
+        self._on_error(f"database: {text}")
         if not isinstance(error, PostgresMisconfigured):
             self._turned_away_s = None
         elif self._turned_away_s is None:
@@ -179,7 +179,7 @@ async def _stand_by(lease: LeaderLease, reporter: StandbyReporter | None, waitin
     await reporter.report(lease, LANE)
     await waiting.saw(
         CurrentLeader(lease.holder, reporter.record.leaders_api if reporter.record else None),
-        reporter.trouble,
+        reporter.settings_error,
     )
 
 

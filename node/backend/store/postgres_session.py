@@ -13,7 +13,7 @@ from node.runtime.postgres import (
     PostgresSession,
     text_of,
 )
-from node.runtime.start_obstacle import StartObstacle
+from node.runtime.start_obstacle import StartProblem
 
 SESSION_ID = "pid || ' ' || extract(epoch FROM backend_start)"  # a pid alone is reused
 WHO = f"SELECT {SESSION_ID}, current_setting('fsync') FROM pg_stat_activity WHERE pid = pg_backend_pid()"  # noqa: S608 - constants
@@ -22,8 +22,8 @@ END_SESSIONS = (
     "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE wait_event IS DISTINCT FROM 'SyncRep' "
     "AND datname = current_database() AND usename = current_user AND "
 )
-FSYNC_OFF = StartObstacle("database: fsync is off", "set fsync = on in postgresql.conf: money depends on it")
-POOLED = StartObstacle(
+FSYNC_OFF = StartProblem("database: fsync is off", "set fsync = on in postgresql.conf: money depends on it")
+POOLED = StartProblem(
     "database: is reached through a connection pooler such as PgBouncer, which breaks the leader's lease",
     "name the PostgreSQL server itself in `database`",
 )
@@ -56,19 +56,19 @@ def is_pooled(db: PostgresConnection) -> bool:
     return db.execute("SELECT pg_backend_pid()").fetchone() != (db.info.backend_pid,)
 
 
-def server_obstacles(db: PostgresConnection) -> list[StartObstacle]:
+def server_problems(db: PostgresConnection) -> list[StartProblem]:
     """Why no node may be created on this server. Raises psycopg's errors."""
     is_fsync_off = db.execute("SHOW fsync").fetchone() != ("on",)
     return [FSYNC_OFF] * is_fsync_off + [POOLED] * is_pooled(db)
 
 
-def database_obstacles(url: str) -> list[StartObstacle]:
-    """As `server_obstacles`, on a connection of its own. It blocks, and never raises."""
+def database_problems(url: str) -> list[StartProblem]:
+    """As `server_problems`, on a connection of its own. It blocks, and never raises."""
     try:
         with closing(PostgresHosts(url).connect("lnnode check")) as db:
-            return server_obstacles(db)
+            return server_problems(db)
     except Refused as error:
-        return [StartObstacle(str(error), "correct `database`")]
+        return [StartProblem(str(error), "correct `database`")]
     except psycopg.Error as error:
         is_passing = not isinstance(error, PostgresMisconfigured)
-        return [StartObstacle(f"database: {text_of(error)}", "see docs/operate/database.md", is_passing)]
+        return [StartProblem(f"database: {text_of(error)}", "see docs/operate/database.md", is_passing)]

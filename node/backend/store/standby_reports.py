@@ -28,7 +28,7 @@ from node.runtime.release import release
 from node.runtime.runtime import Runtime
 
 REPORT_INTERVAL_S = 2.0
-OBSTACLES_INTERVAL_S = 30.0
+HOST_CHECK_INTERVAL_S = 30.0
 QUICK_CHECK_S = 0.2  # a verdict that takes no longer goes into the same report
 
 
@@ -58,12 +58,12 @@ class StandbyReporter:
         self._checking: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
         self.record: SettingsRecord | None = None  # none under a leader of 0.3.0
-        self.trouble = ""  # why it could not lead with the node's settings
+        self.settings_error = ""  # why it could not lead with the node's settings
 
     async def report(self, lease: LeaderLease, lane: str) -> None:
         """While another backend holds the lease. Raises psycopg's errors."""
         runtime = self._runtime
-        self._watching = self._watching or runtime.spawn(self._watch_obstacles(), "settings")
+        self._watching = self._watching or runtime.spawn(self._watch_host_problems(), "settings")
         rows = await runtime.run_blocking(lane, partial(lease.read_meta, RECORD, PROPOSAL))
         self._take(self._codec.decode(rows.get(RECORD), SettingsRecord))
         proposal = self._codec.decode(rows.get(PROPOSAL), SettingsProposal)
@@ -91,11 +91,11 @@ class StandbyReporter:
     def _take(self, record: SettingsRecord | None) -> None:
         if record is None or record == self.record:
             return
-        self.record, self.trouble = record, ""
+        self.record, self.settings_error = record, ""
         try:
             with_values(self._config, record.values, "the node's settings do not fit its file")
         except Refused as error:
-            self.trouble = str(error)
+            self.settings_error = str(error)
 
     async def _check(self, proposal: SettingsProposal) -> None:
         objection = ""
@@ -105,8 +105,8 @@ class StandbyReporter:
             objection = str(error)
         self._report = replace(self._report, checked=proposal.id, objection=objection)
 
-    async def _watch_obstacles(self) -> None:
+    async def _watch_host_problems(self) -> None:
         while True:
             if (obstacles := await self._checks.obstacles()) is not None:
                 self._report = replace(self._report, obstacles=obstacles)
-            await asyncio.sleep(OBSTACLES_INTERVAL_S)
+            await asyncio.sleep(HOST_CHECK_INTERVAL_S)

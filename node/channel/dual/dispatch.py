@@ -184,7 +184,7 @@ def _overtaken(ch: Channel) -> Result:
         ch, effects = attempts.dropped(ch, reason)
         ch, replies = attempts.answered(ch, reason)
         return ch, effects + replies
-    if dual.attempt is not None and (why := rbf.objection(ch)):  # bolt2.tx_init_rbf.abandon
+    if dual.attempt is not None and (why := rbf.rejection_reason(ch)):  # bolt2.tx_init_rbf.abandon
         return attempts.abort(ch, why)
     if ch.link is not PeerConnectivity.ONLINE and (
         dual.is_aborting or (dual.attempt and not dual.is_committed)

@@ -19,7 +19,7 @@ MIN_CHANGE_SAT = 1_000
 MAX_ATTEMPTS = 30  # that a peer may begin, signed or not
 
 
-def objection(ch: Channel) -> str:
+def rejection_reason(ch: Channel) -> str:
     """Why the funding cannot be replaced now; empty if it can."""
     if ch.dual is None or ch.ready.sent or ch.ready.received or ch.depth:  # bolt2.tx_init_rbf.ready
         return "the funding has confirmed, or is not dual-funded"
@@ -42,10 +42,10 @@ def least_feerate(dual: DualFunding) -> int:
 
 def start(ch: Channel, command: events.BumpFunding) -> tuple[Channel, Effects]:
     """Ask the wallet for our part of a replacement. Raises Refused."""
-    if why := objection(ch):
+    if why := rejection_reason(ch):
         raise Refused(f"channel_id: {why}")
     dual = ch.dual
-    assert dual is not None, "else there is an objection"
+    assert dual is not None, "else there is a reason to reject it"
     if ch.link is not PeerConnectivity.ONLINE or not ch.features.dual_fund:
         raise Refused("channel_id: the peer is not connected with option_dual_fund; use `bump-tx` for CPFP")
     if dual.attempt is not None or dual.is_aborting:
@@ -85,10 +85,10 @@ def contributed(ch: Channel, contribution: Contribution, keys: ChannelKeys) -> t
 def receive_init(
     ch: Channel, message: bolt2.TxInitRbf, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
-    if why := objection(ch):
+    if why := rejection_reason(ch):
         raise NegotiationFailed(why)
     dual = ch.dual
-    assert dual is not None, "else there is an objection"
+    assert dual is not None, "else there is a reason to reject it"
     if dual.attempt is not None or dual.attempts >= MAX_ATTEMPTS:
         raise NegotiationFailed("another attempt is under way, or there were too many")
     check_rbf_feerate(dual.signed[-1].tx.parameters.feerate_per_kw, message.feerate)

@@ -23,7 +23,7 @@ _UPDATES = (
 )
 
 
-def objection(ch: Channel, message: Message) -> str:
+def rejection_reason(ch: Channel, message: Message) -> str:
     """Why the peer may not send this now; empty if it may. A reconnection repairs each of these."""
     name, state = type(message).__name__, ch.quiescence
     if ch.splicing.batch is not None and not isinstance(message, bolt2.CommitmentSigned):

@@ -60,7 +60,7 @@ def proceed(ch: Channel, policy: ChannelAcceptanceLimits) -> tuple[Channel, Effe
         return quiescence.send_stfu(ch)
     if state.sent and not quiescence.is_quiescent(ch):  # bolt2.splice_init.our_quiescence
         return ch, ()
-    if not attempt.is_probe and (reason := requests.own_objection(ch, attempt, policy)):
+    if not attempt.is_probe and (reason := requests.own_rejection_reason(ch, attempt, policy)):
         if state.sent:
             return quiescence.abort(ch, reason, told="the splice is withdrawn")
         ch, effects = quiescence.drop_attempt(ch, reason)
@@ -163,7 +163,7 @@ def _begin(
         remote_pubkey = requests.shared_candidates(ch)[-1].remote_pubkey
     if not is_valid_point(remote_pubkey) or remote_pubkey == ch.local.funding_pubkey:
         raise NegotiationFailed("funding_pubkey is no point, or is ours")
-    if reason := requests.amount_objection(ch, attempt.amount_sat, remote_sat, policy):
+    if reason := requests.amount_rejection_reason(ch, attempt.amount_sat, remote_sat, policy):
         raise NegotiationFailed(reason)
     # a fee bump of what we have agreed to is no new request
     if not (attempt.is_rbf and any(tx.parameters.remote_sat == remote_sat for tx in requests.replaced(ch))):

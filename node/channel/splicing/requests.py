@@ -41,7 +41,7 @@ RESERVE_SHARE = 100  # of the capacity
 def check_start(ch: Channel, event: StartSplice, policy: ChannelAcceptanceLimits) -> None:
     """Raise Refused if this splice cannot begin now."""
     check_state(ch, is_rbf=event.is_rbf)
-    if reason := own_objection(ch, attempt_of(event), policy):
+    if reason := own_rejection_reason(ch, attempt_of(event), policy):
         raise Refused(reason)
 
 
@@ -53,7 +53,7 @@ def check_state(ch: Channel, *, is_rbf: bool) -> None:
         raise Refused("splicing is not negotiated with this peer")  # bolt2.stfu.our_feature
     if ch.quiescence is not None or ch.splicing.attempt is not None:  # bolt2.splice_init.our_turn
         raise Refused("another splice of this channel is being negotiated; try again in a minute")
-    if reason := _state_objection(ch, is_rbf=is_rbf):
+    if reason := _state_rejection_reason(ch, is_rbf=is_rbf):
         raise Refused(reason)
 
 
@@ -62,7 +62,7 @@ def may_begin(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptanceLimi
         check_state(ch, is_rbf=attempt.is_rbf)
     except Refused:
         return False
-    return not own_objection(ch, attempt, policy)
+    return not own_rejection_reason(ch, attempt, policy)
 
 
 def attempt_of(event: StartSplice) -> SpliceAttempt:
@@ -76,9 +76,11 @@ def attempt_of(event: StartSplice) -> SpliceAttempt:
     )
 
 
-def own_objection(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptanceLimits) -> str:
+def own_rejection_reason(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptanceLimits) -> str:
     """Why we may not propose this; empty if we may. The answer can change while the channel becomes quiescent."""
-    if reason := _state_objection(ch, is_rbf=attempt.is_rbf) or _contribution_objection(ch, attempt):
+    if reason := _state_rejection_reason(ch, is_rbf=attempt.is_rbf) or _contribution_rejection_reason(
+        ch, attempt
+    ):
         return reason
     least_per_kw = MIN_FEERATE_PER_KW
     if attempt.is_rbf:
@@ -87,14 +89,14 @@ def own_objection(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptance
             least_per_kw = max(least_per_kw, policy.close_feerate_per_kw)
     if attempt.feerate_per_kw < least_per_kw:
         return f"the feerate is {attempt.feerate_per_kw} sat/kw, and must be at least {least_per_kw}"
-    return amount_objection(ch, attempt.amount_sat, 0, policy)
+    return amount_rejection_reason(ch, attempt.amount_sat, 0, policy)
 
 
 def check_proposal(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcceptanceLimits) -> None:
     """Raise NegotiationFailed if we reject the peer's splice_init or tx_init_rbf, whatever its amount."""
     if not (ch.features.splice and policy.accepts_splices):
         raise NegotiationFailed("this node does not accept splices")
-    if reason := _state_objection(ch, is_rbf=attempt.is_rbf):
+    if reason := _state_rejection_reason(ch, is_rbf=attempt.is_rbf):
         raise NegotiationFailed(reason)
     least_per_kw, count = policy.min_feerate_per_kw, len(ch.splicing.candidates)
     if attempt.is_rbf:
@@ -143,7 +145,7 @@ def _agreed_fee_sat(ch: Channel, tx: SharedTransaction) -> int:
     return next((shared.local_fee_sat for shared in signed if our_part(shared) == our_part(tx)), 0)
 
 
-def _state_objection(ch: Channel, *, is_rbf: bool) -> str:
+def _state_rejection_reason(ch: Channel, *, is_rbf: bool) -> str:
     splicing = ch.splicing
     if ch.phase not in UPDATING or not (ch.ready.sent and ch.ready.received):
         return f"the channel is {ch.phase.value}"
@@ -152,7 +154,7 @@ def _state_objection(ch: Channel, *, is_rbf: bool) -> str:
     if len(splicing.aborted) >= MAX_ABORTED:
         return f"{MAX_ABORTED} splices were aborted since the channel's last update; make a payment first"
     if is_rbf:
-        return _rbf_objection(ch)
+        return _rbf_rejection_reason(ch)
     if ch.closing is not None:  # bolt2.splice_init.shutdown
         return "the channel is shutting down"
     if not all(funding.is_abandoned for funding in splicing.candidates):  # bolt2.splice_init.unlocked
@@ -165,7 +167,7 @@ def _state_objection(ch: Channel, *, is_rbf: bool) -> str:
     return ""
 
 
-def _rbf_objection(ch: Channel) -> str:
+def _rbf_rejection_reason(ch: Channel) -> str:
     splicing = ch.splicing
     if ch.is_zero_conf:  # bolt2.splice_rbf.zero_conf
         return "a splice of a zero-conf channel cannot be replaced"
@@ -179,7 +181,7 @@ def _rbf_objection(ch: Channel) -> str:
     return ""
 
 
-def _contribution_objection(ch: Channel, attempt: SpliceAttempt) -> str:
+def _contribution_rejection_reason(ch: Channel, attempt: SpliceAttempt) -> str:
     contribution = attempt.contribution
     if len(contribution.inputs) >= MAX_INPUTS or len(contribution.outputs) >= MAX_OUTPUTS:
         return f"a splice can have at most {MAX_INPUTS} inputs and {MAX_OUTPUTS} outputs"
@@ -266,7 +268,9 @@ def proposed_funding(ch: Channel, local_sat: int, remote_sat: int, remote_pubkey
     )
 
 
-def amount_objection(ch: Channel, local_sat: int, remote_sat: int, policy: ChannelAcceptanceLimits) -> str:
+def amount_rejection_reason(
+    ch: Channel, local_sat: int, remote_sat: int, policy: ChannelAcceptanceLimits
+) -> str:
     """Why the channel cannot take these contributions; empty if it can. Only a side that withdraws needs its reserve."""
     after = fundings.on_funding(ch, proposed_funding(ch, local_sat, remote_sat))
     sat, feerate_per_kw = after.funding_sat, views.next_feerate(ch, local=True)

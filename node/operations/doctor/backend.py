@@ -55,20 +55,20 @@ async def chain(config: BackendConfig, now_s: float) -> AsyncIterator[Finding]:
 
 async def _start_findings(client: "ChainClient", config: BackendConfig, height: int) -> list[Finding]:
     """The checks that the backend makes at its start."""
-    from node.backend.chain.chain_start import bitcoind_obstacles  # noqa: PLC0415 - only here
+    from node.backend.chain.chain_start import bitcoind_problems  # noqa: PLC0415 - only here
     from node.operations.offline_settings import in_force  # noqa: PLC0415 - as above
 
-    obstacles = await bitcoind_obstacles(client, config, has_channels=False)
+    problems = await bitcoind_problems(client, config, has_channels=False)
     if not all(
-        obstacle.is_passing for obstacle in obstacles
+        problem.is_passing for problem in problems
     ):  # a stored setting may allow what the file does not
         config = await asyncio.to_thread(in_force, config)
-        obstacles = await bitcoind_obstacles(client, config, has_channels=False)
+        problems = await bitcoind_problems(client, config, has_channels=False)
     findings = [
-        warn(f"chain: the backend waits for bitcoind: {obstacle.text}", obstacle.remedy or "let it catch up")
-        if obstacle.is_passing
-        else bad(f"chain: {obstacle.text}", obstacle.remedy)
-        for obstacle in obstacles
+        warn(f"chain: the backend waits for bitcoind: {problem.text}", problem.remedy or "let it catch up")
+        if problem.is_passing
+        else bad(f"chain: {problem.text}", problem.remedy)
+        for problem in problems
     ]
     return findings or [good(f"chain: bitcoind is on {config.network}, block {height}")]
 

@@ -9,7 +9,7 @@ import psycopg
 from node.backend.chain.wallet import choice
 from node.backend.store.engine import HANDOVER
 from node.backend.store.lease import READ, connect, refusal
-from node.backend.store.postgres_session import server_obstacles
+from node.backend.store.postgres_session import server_problems
 from node.backend.store.postgres_store import VERSION_KEY
 from node.backend.store.store import COPY, SCHEMA, CommitPosition
 from node.errors import Refused
@@ -110,8 +110,8 @@ def contents(url: str) -> DatabaseSummary:
 
 
 def _durability(db: PostgresConnection, settings: dict[str, str]) -> Iterator[Finding]:
-    for obstacle in server_obstacles(db):
-        yield bad(obstacle.text, obstacle.remedy)
+    for problem in server_problems(db):
+        yield bad(problem.text, problem.remedy)
     if settings["full_page_writes"] != "on":
         yield warn(
             "database: full_page_writes is off, so a power failure can corrupt it",

@@ -295,7 +295,7 @@ def _start(
     is_restored = restore is not None or wishes.seed_file is not None
     with ExitStack() as stack:
         stack.enter_context(service.running(config.admin))
-        service.wait(lambda: _obstacle(config), wishes.wait_s)
+        service.wait(lambda: _unready_reason(config), wishes.wait_s)
         if leader := _other_leader(config):
             examined(service)
             say(f"this backend stands by; run `lnnode token` on {leader}, which leads")
@@ -341,7 +341,7 @@ def _start(
         )
 
 
-def _obstacle(config: BackendConfig) -> str:
+def _unready_reason(config: BackendConfig) -> str:
     try:
         backend_at(api_of(config)).members()
     except BackendUnreachable:

@@ -191,6 +191,6 @@ def _stand_by(service: ServiceInstaller, stack: ExitStack, wait_s: float) -> Non
     service.install()
     examined(service, is_final=False)
     stack.enter_context(service.running(config.admin))
-    service.wait(lambda: self_check.obstacle(config.admin), wait_s)
+    service.wait(lambda: self_check.unready_reason(config.admin), wait_s)
     examined(service)
     say("the standby is ready to take over")

@@ -147,11 +147,11 @@ class ServiceInstaller:
                     trial.wait()
                 self.is_stopped = True
 
-    def wait(self, obstacle: Callable[[], str], timeout_s: float) -> None:
-        """Wait until `obstacle` returns "". Raises FatalError."""
+    def wait(self, unready_reason: Callable[[], str], timeout_s: float) -> None:
+        """Wait until `unready_reason` returns "". Raises FatalError."""
         clock = SystemRuntime(lambda *_: None).monotonic
         end_s = clock() + timeout_s
-        while why := obstacle():
+        while why := unready_reason():
             if self._trial is not None and self._trial.poll() is not None:
                 raise FatalError(
                     f"the {self.kind} exited with status {self._trial.returncode}; fix that, then repeat this command"

@@ -22,7 +22,7 @@ from node.runtime.config.scope import DEFAULTS, LIVE, is_within, with_values
 from node.runtime.config.stored import NEEDS_HOST, SOLE, LeaderApiInfo, SettingsProposal
 from node.runtime.membership.files import read_member
 from node.runtime.runtime import Runtime
-from node.runtime.start_obstacle import StartObstacle
+from node.runtime.start_obstacle import StartProblem
 
 SHELL_TIMEOUT_S = 5.0
 START_CHECK_TIMEOUT_S = 5.0
@@ -31,7 +31,7 @@ MAX_BACKUP_BYTES = 1 << 28
 _PROGRAM = re.compile(r"\s*([\w./-]+)(?:\s|$)")
 
 # The checks that a starting backend makes of its bitcoind. Raises Refused if that does not answer.
-StartCheck = Callable[[BackendConfig], Awaitable[list[StartObstacle]]]
+StartCheck = Callable[[BackendConfig], Awaitable[list[StartProblem]]]
 
 
 def backend_name(config: BackendConfig) -> str:
@@ -97,9 +97,9 @@ class HostChecks:
         return config
 
     async def _check_start(self, config: BackendConfig, proposal: SettingsProposal) -> None:
-        """An obstacle that is there without the change too is no objection: it must not block a repair."""
+        """A problem that is there without the change too is no reason to refuse it: it must not block a repair."""
         try:
-            obstacles = await self._start_obstacles(config)
+            problems = await self._start_problems(config)
         except Refused as error:
             needs_bitcoind = (key for key in proposal.keys if key in NEEDS_HOST and key != "tor.only")
             for key in () if proposal.is_forced else needs_bitcoind:
@@ -109,19 +109,19 @@ class HostChecks:
                     ) from error
             return
         present = []
-        if obstacles:
+        if problems:
             with suppress(Refused):
-                present = await self._start_obstacles(with_values(self._file, proposal.stored, self._place))
-        if new := [obstacle for obstacle in obstacles if obstacle not in present]:
+                present = await self._start_problems(with_values(self._file, proposal.stored, self._place))
+        if new := [problem for problem in problems if problem not in present]:
             raise Refused(f"it could not start with this change of {', '.join(proposal.keys)}: {new[0]}")
 
-    async def _start_obstacles(self, config: BackendConfig) -> list[StartObstacle]:
+    async def _start_problems(self, config: BackendConfig) -> list[StartProblem]:
         """Those that waiting does not end. Raises Refused."""
         if self._start_check is None:
             return []
         try:
             async with asyncio.timeout(START_CHECK_TIMEOUT_S):
-                return [obstacle for obstacle in await self._start_check(config) if not obstacle.is_passing]
+                return [problem for problem in await self._start_check(config) if not problem.is_passing]
         except TimeoutError:
             raise Refused(f"bitcoind did not answer within {START_CHECK_TIMEOUT_S:g} s") from None
 
@@ -147,12 +147,12 @@ class HostChecks:
             ),
         }
         try:
-            if await self._start_obstacles(easy):  # such as another network, which hides the rest
+            if await self._start_problems(easy):  # such as another network, which hides the rest
                 return None
-            by_key = {key: await self._start_obstacles(config) for key, config in probes.items()}
+            by_key = {key: await self._start_problems(config) for key, config in probes.items()}
         except Refused:
             return None
-        reasons = {key: str(obstacles[0]) for key, obstacles in by_key.items() if obstacles}
+        reasons = {key: str(problems[0]) for key, problems in by_key.items() if problems}
         try:
             with_values(self._file, {"tor.only": True, "tor.socks": "127.0.0.1:9050"}, "its file")
         except Refused as error:

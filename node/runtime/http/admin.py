@@ -16,7 +16,7 @@ from starlette.routing import Route
 
 from node.runtime.http.server import HttpServer
 
-Complaints = Callable[[], list[str]]
+UnreadyReasons = Callable[[], list[str]]
 Check = Callable[[], Awaitable[bytes]]  # gives JSON
 Targets = Callable[[], bytes | None]  # gives JSON for Prometheus's HTTP service discovery
 
@@ -25,18 +25,18 @@ CHECK_INTERVAL_S = 1.0  # a self-check calls the database and bitcoind, and anyb
 
 
 def application(
-    complaints: Complaints,
+    unready_reasons: UnreadyReasons,
     registry: CollectorRegistry,
     check: Check | None = None,
     targets: Targets | None = None,
 ) -> Starlette:
-    """`complaints` returns the reasons why this process is not ready."""
+    """`unready_reasons` returns the reasons why this process is not ready."""
 
     async def healthy(_: Request) -> Response:
         return PlainTextResponse("alive\n")  # any answer shows that the event loop runs
 
     async def ready(_: Request) -> Response:
-        reasons = complaints()
+        reasons = unready_reasons()
         if reasons:
             return PlainTextResponse("".join(f"{reason}\n" for reason in reasons), UNAVAILABLE)
         return PlainTextResponse("ready\n")
@@ -81,13 +81,13 @@ class _SelfCheckRunner:
 @asynccontextmanager
 async def admin(
     address: str,
-    complaints: Complaints,
+    unready_reasons: UnreadyReasons,
     registry: CollectorRegistry,
     check: Check | None = None,
     targets: Targets | None = None,
 ) -> AsyncIterator[str]:
     """Run the admin server within the block, and yield its address. Raises Refused if it cannot bind."""
-    server = HttpServer(application(complaints, registry, check, targets), address)
+    server = HttpServer(application(unready_reasons, registry, check, targets), address)
     await server.start()
     try:
         yield server.address

@@ -43,12 +43,12 @@ class MemberSync:
                 changed(self.roster)
             await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
 
-    async def once(self, trouble: str = "") -> None:
+    async def once(self, error_text: str = "") -> None:
         """Try each backend, the last leader first."""
         others = [each.join for each in self.roster.backends if each.name != self.roster.name]
         failures = []
         for address in sorted(others, key=lambda each: each != self._leader):
-            ask = partial(self._keep_up, trouble, address)
+            ask = partial(self._keep_up, error_text, address)
             try:
                 self.roster = await self._runtime.run_blocking("cluster", ask)
             except (JoinEndpointUnreachable, OSError) as error:
@@ -66,13 +66,13 @@ class MemberSync:
             log.warning("cluster_sync_failed", error=failure)
         self._failure = failure
 
-    def _keep_up(self, trouble: str, address: str) -> Roster:
+    def _keep_up(self, error_text: str, address: str) -> Roster:
         """Blocks. Raises Refused."""
         known = self.roster.backup_id
         report = MemberSyncRequest(
             version=release(),
             ports=self._ports,
-            trouble=trouble,
+            trouble=error_text,
             tower_key=self.tower_key,
             disks=tuple(read_disks((*self.directories, self._directory))),
             warning="; ".join(filter(None, (self.warning, self._backup_failure, firewall_failure()))),

@@ -104,8 +104,8 @@ class MutualTls:
         self._stamp = stamps(config.certificate, config.key, config.authority, config.revoked)
         self._material = TlsCredentials(config, role, now())
         self.revoked = _revoked(config, self._material.authorities)
-        self.files_trouble = ""  # why the changed certificate, key or CA file is not in use
-        self.list_trouble = ""  # why the CRL is unusable; nobody is admitted meanwhile
+        self.files_error = ""  # why the changed certificate, key or CA file is not in use
+        self.crl_error = ""  # why the CRL is unusable; nobody is admitted meanwhile
         self.check_member: Callable[[MemberIdentity], None] = lambda _: (
             None
         )  # raises Refused for one that may not link
@@ -149,8 +149,8 @@ class MutualTls:
             raise Refused(
                 f'"{member.name}", certificate {member.serial:x}, is revoked since {since:%Y-%m-%d}'
             )
-        if self.list_trouble:
-            raise Refused(f'"{member.name}" may be revoked: {self.list_trouble}')
+        if self.crl_error:
+            raise Refused(f'"{member.name}" may be revoked: {self.crl_error}')
         self.check_member(member)
         self._live[transport] = member
         return member
@@ -159,7 +159,7 @@ class MutualTls:
         """Reload changed files, and apply them to open connections too. Called once a second."""
         self._reread()
         self._warn_of_expiry()
-        is_blind = bool(self.list_trouble) and self._now() - self._list_read_s > UNREADABLE_LIST_GRACE_S
+        is_blind = bool(self.crl_error) and self._now() - self._list_read_s > UNREADABLE_LIST_GRACE_S
         self.cut(lambda member: is_blind or member.serial in self.revoked)
 
     def cut(self, is_revoked: Callable[[MemberIdentity], bool]) -> None:
@@ -175,26 +175,26 @@ class MutualTls:
     def _reread(self) -> None:
         config = self._config
         stamp = stamps(config.certificate, config.key, config.authority, config.revoked)
-        if not self.list_trouble:
+        if not self.crl_error:
             self._list_read_s = self._now()
-        before = (self.files_trouble, self.list_trouble)
+        before = (self.files_error, self.crl_error)
         if stamp == self._stamp and not any(before):
             return
         self._stamp = stamp
-        self.files_trouble = self.list_trouble = ""
+        self.files_error = self.crl_error = ""
         try:
             self._material = TlsCredentials(config, self._role, self._now())
         except Refused as error:  # half written, perhaps: what was read before stays in force
-            self.files_trouble = str(error)
+            self.files_error = str(error)
         try:  # even if our own certificate failed to load
             self.revoked |= _revoked(config, self._material.authorities)
         except Refused as error:
-            self.list_trouble = str(error)
-        if self.files_trouble not in ("", before[0]):
-            log.error("tls_files_unusable", error=self.files_trouble)
-        if self.list_trouble not in ("", before[1]):
-            log.error("tls_files_unusable", error=self.list_trouble, effect="no new link is admitted")
-        if not self.files_trouble and not self.list_trouble:
+            self.crl_error = str(error)
+        if self.files_error not in ("", before[0]):
+            log.error("tls_files_unusable", error=self.files_error)
+        if self.crl_error not in ("", before[1]):
+            log.error("tls_files_unusable", error=self.crl_error, effect="no new link is admitted")
+        if not self.files_error and not self.crl_error:
             log.info("tls_files_read", member=self.member.name, revoked=len(self.revoked))
 
     def _warn_of_expiry(self) -> None:

@@ -1,7 +1,7 @@
 """Plans one job's fee bump, by the first way that reaches its goal (docs/develop/fee-planner.md, "Which UTXO").
 
 The ways are free UTXOs, waiting for some, a release, and replacing other transactions of ours. If none reaches the
-goal, the job gets the highest feerate that its budget buys, and an obstacle.
+goal, the job gets the highest feerate that its budget buys, and a `DelayReason`.
 """
 
 from collections.abc import Iterable, Sequence
@@ -13,7 +13,7 @@ from node.channel.onchain.fee_inputs import CandidateUtxo, FeeInputSelection, re
 from node.wallet.planner.draft import PlanDraft, max_chain
 from node.wallet.planner.input_choice import InputChooser
 from node.wallet.planner.jobs import BumpJob, of_htlcs, target_feerate_per_kw
-from node.wallet.planner.model import BumpObstacle, ReplaceableTx
+from node.wallet.planner.model import DelayReason, ReplaceableTx
 from node.wallet.planner.pool import ancestry
 from node.wallet.planner.releases import ReleasePlanner
 from node.wallet.planner.victims import VictimFinder, Victims
@@ -31,7 +31,7 @@ class BumpBuilder:
         self._inputs = InputChooser(draft)
         self._victims = VictimFinder(draft)
         self._releases = ReleasePlanner(draft, self._inputs, jobs)
-        self.shortage = BumpObstacle.NO_FUNDS  # why a job gets too little
+        self.shortage = DelayReason.NO_FUNDS  # why a job gets too little
 
     def serve(
         self, job: BumpJob, budget_sat: int, goal_budget_sat: int, least_per_kw: int
@@ -100,7 +100,7 @@ class BumpBuilder:
         if (
             request.is_truc and job.commitment and job.commitment.funding
         ):  # it may have one unconfirmed parent
-            draft.plan.obstacles[request.outpoint] = BumpObstacle.FUNDING
+            draft.plan.delay_reasons[request.outpoint] = DelayReason.FUNDING
             return False
         is_needed = pending_bump and job.deadline_height is None and pending_bump.txid in draft.needed_txids
         if request.is_blocked or is_needed:
@@ -223,7 +223,7 @@ class BumpBuilder:
             job.deadline_height, draft.height, draft.planner_input.estimates
         )
         if job.goal_per_kw < estimate_per_kw and draft.current_per_kw(job) < estimate_per_kw:
-            draft.plan.obstacles.setdefault(commitment.outpoint, BumpObstacle.TOO_EXPENSIVE)
+            draft.plan.delay_reasons.setdefault(commitment.outpoint, DelayReason.TOO_EXPENSIVE)
 
     def _note_short(self, job: BumpJob, selection: FeeInputSelection | None) -> None:
         assert job.request is not None, "the others are only saved for"
@@ -236,18 +236,18 @@ class BumpBuilder:
         is_capped = paid_sat + fee_sat(INCREMENT_PER_KW, job.weight) >= job.cap_sat and not job.wished_per_kw
         if is_capped and not any(each.ancestor_weight for each in inputs):
             return
-        obstacle = self.shortage
+        delay_reason = self.shortage
         if rival and replacement_sat(self._inputs.requirement(job, 0, 0, (rival,)), job.weight) > job.cap_sat:
-            obstacle = BumpObstacle.OUTBID
+            delay_reason = DelayReason.OUTBID
         elif self._releases.is_awaiting:
-            obstacle = BumpObstacle.UNCONFIRMED
+            delay_reason = DelayReason.UNCONFIRMED
         elif job.deadline_height is not None or job.htlcs:
             self._draft.plan.lacking_sat += job.need_sat
         elif job.is_truc and not (rival or pending_bump or selection):
             self._draft.plan.lacking_sat += job.need_sat
             self._draft.plan.idle_lacking_sat += job.need_sat
         for each in job.htlcs or (job.request,):
-            self._draft.plan.obstacles[each.outpoint] = obstacle
+            self._draft.plan.delay_reasons[each.outpoint] = delay_reason
 
 
 def _feerate_per_kw(funded: Funded | None) -> int:

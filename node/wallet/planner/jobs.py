@@ -30,8 +30,8 @@ from node.wallet.planner.model import (
     HTLC_TX_WEIGHT,
     HTLC_WEIGHT,
     WALLET_WEIGHT,
-    BumpObstacle,
     CommitmentFeeRequest,
+    DelayReason,
     FeePlan,
     FeeRequest,
     HtlcFeeRequest,
@@ -248,7 +248,7 @@ def _batches(planner_input: PlannerInput, plan: FeePlan) -> list[list[HtlcFeeReq
             batch = last.get(key := pending.txid)
         else:
             if not _is_worth_claiming(htlc, markets[deadline], height):
-                plan.obstacles[htlc.outpoint] = BumpObstacle.TOO_EXPENSIVE
+                plan.delay_reasons[htlc.outpoint] = DelayReason.TOO_EXPENSIVE
                 continue
             batch = last.get(key := _kind(htlc, horizons[deadline]))
             if batch and (len(batch) >= MAX_BATCH_SIZE or htlc.sat * MAX_VALUE_RATIO < batch[0].sat):

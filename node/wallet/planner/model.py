@@ -173,7 +173,7 @@ class PlannedBump(Struct, frozen=True, kw_only=True, gc=False):
         return self.commitment is not None and self.selection.inputs == (self.commitment.own_output,)
 
 
-class BumpObstacle(Enum):
+class DelayReason(Enum):
     """Why a request gets less than the estimate, or nothing. The value is for people."""
 
     NO_FUNDS = "the wallet has no UTXO to pay its fee"
@@ -186,7 +186,7 @@ class BumpObstacle(Enum):
 
 class FeePlan(Struct, kw_only=True):
     bumps: list[PlannedBump] = []  # parents first
-    obstacles: dict[Outpoint, BumpObstacle] = {}
+    delay_reasons: dict[Outpoint, DelayReason] = {}
     due: set[Outpoint] = set()  # the anchors of commitments whose target calls for a new bump
     needed_sat: int = 0  # for all that has a deadline, at the estimates, with one confirmed UTXO each
     lacking_sat: int = 0  # the fees of those that the wallet cannot pay in full

@@ -29,9 +29,9 @@ from node.wallet.planner.jobs import NEAR_BLOCKS, BumpJob, jobs_of, of_commitmen
 from node.wallet.planner.model import (
     CHILD_WEIGHT,
     HTLC_TX_WEIGHT,
-    BumpObstacle,
     ChannelExposure,
     CommitmentFeeRequest,
+    DelayReason,
     FeePlan,
     PlannerInput,
     PlannerUtxo,
@@ -59,7 +59,7 @@ def plan(planner_input: PlannerInput) -> FeePlan:
     trial = _plan_chosen(
         replace(planner_input, commitments=[stuck.get(n, first) for n, first in enumerate(chosen)])
     )
-    served = {bump.requests[0].outpoint for bump in trial.bumps} - trial.obstacles.keys()
+    served = {bump.requests[0].outpoint for bump in trial.bumps} - trial.delay_reasons.keys()
     better = {n: commitment for n, commitment in stuck.items() if commitment.outpoint in served}
     if not better or better == stuck:
         return trial if better else fee_plan
@@ -70,7 +70,7 @@ def plan(planner_input: PlannerInput) -> FeePlan:
 
 def _is_stuck(commitment: CommitmentFeeRequest, fee_plan: FeePlan) -> bool:
     """Whether it misses its goal, or gets none of the premium. A penalty is not given up for the premium."""
-    if commitment.outpoint in fee_plan.obstacles:
+    if commitment.outpoint in fee_plan.delay_reasons:
         return True
     if commitment.is_revoked or commitment.outpoint not in fee_plan.due:
         return False
@@ -86,7 +86,7 @@ def _plan_chosen(planner_input: PlannerInput) -> FeePlan:
     served = {each.commitment.outpoint for each in fee_plan.bumps if each.commitment}
     for commitment in self_funded.values():
         own = _add_self_funded(commitment, planner_input, fee_plan)
-        fee_plan.obstacles |= own.obstacles
+        fee_plan.delay_reasons |= own.delay_reasons
         fee_plan.due |= own.due
         fee_plan.lacking_sat += own.lacking_sat
         fee_plan.idle_lacking_sat += own.idle_lacking_sat
@@ -94,8 +94,8 @@ def _plan_chosen(planner_input: PlannerInput) -> FeePlan:
     for commitment in others:
         if commitment.own_output and commitment.stakes and commitment.outpoint not in served:
             own = _add_self_funded(commitment, planner_input, fee_plan)
-            is_paid = own.bumps and not own.obstacles
-            if is_paid and fee_plan.obstacles.pop(commitment.outpoint, None) is BumpObstacle.NO_FUNDS:
+            is_paid = own.bumps and not own.delay_reasons
+            if is_paid and fee_plan.delay_reasons.pop(commitment.outpoint, None) is DelayReason.NO_FUNDS:
                 fee_plan.lacking_sat -= own.needed_sat
     return fee_plan
 
@@ -244,9 +244,9 @@ class _FeeAllocator:
             self._kept_utxos += 1
         self._draft.waiting_jobs += sum(job.pending_bump is None for job in self._untimed)
         self._builder.shortage = (
-            BumpObstacle.RESERVED
+            DelayReason.RESERVED
             if self._kept_sat or self._planner_input.reserve_sat
-            else BumpObstacle.NO_FUNDS
+            else DelayReason.NO_FUNDS
         )
         kept = pool.covering(self._kept_sat, min(self._kept_utxos, MAX_KEPT_UTXOS))
         for utxo in kept or ():

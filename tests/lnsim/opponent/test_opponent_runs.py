@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from typer.testing import CliRunner
 
 from lnsim.commands.cli import app
-from lnsim.opponent.chances import Obstacle
+from lnsim.opponent.chances import MissReason
 from lnsim.opponent.forecast import draw_forecast_plan
 from lnsim.opponent.plan import ChannelPlan, ForwardPlan, Move, OperatorAction, RunPlan, draw_plan
 from lnsim.opponent.run import run_plan
@@ -61,10 +61,10 @@ def test_a_node_that_closes_too_late_is_robbed_and_blamed(monkeypatch):
 @pytest.mark.parametrize(
     ("excuse", "changes"),
     [
-        (Obstacle.CLUSTER_PIN, {"moves": (PUBLISH, PIN, CONFIRM, TIMEOUT)}),
-        (Obstacle.NO_ANCHORS, {"channels": (replace(PAYER, kind="static_remotekey"), OWED.channels[1])}),
-        (Obstacle.POOR_WALLET, {"utxos_sat": (1_000,)}),
-        (Obstacle.DOWNTIME, {"actions": (OperatorAction(30, "outage"),)}),
+        (MissReason.CLUSTER_PIN, {"moves": (PUBLISH, PIN, CONFIRM, TIMEOUT)}),
+        (MissReason.NO_ANCHORS, {"channels": (replace(PAYER, kind="static_remotekey"), OWED.channels[1])}),
+        (MissReason.POOR_WALLET, {"utxos_sat": (1_000,)}),
+        (MissReason.DOWNTIME, {"actions": (OperatorAction(30, "outage"),)}),
     ],
 )
 def test_a_loss_that_no_node_can_prevent_is_excused_by_name(excuse, changes):
@@ -140,7 +140,7 @@ def test_an_htlc_is_claimed_again_after_reorgs():
 def test_the_manual_lists_exactly_the_attacks_that_are_excused():
     page = (Path(__file__).parents[3] / "docs/operate/mempool-attacks.md").read_text()
     rows = [line.split("|")[1].strip() for line in page.splitlines() if line.startswith("| ")]
-    assert rows[1:] == [obstacle.value for obstacle in Obstacle]
+    assert rows[1:] == [obstacle.value for obstacle in MissReason]
 
 
 @pytest.mark.parametrize(

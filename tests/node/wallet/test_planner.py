@@ -15,9 +15,9 @@ from node.wallet.planner.model import (
     ANCHOR_SAT,
     CHILD_WEIGHT,
     HTLC_TX_WEIGHT,
-    BumpObstacle,
     ChannelExposure,
     CommitmentFeeRequest,
+    DelayReason,
     HtlcAtStake,
     HtlcFeeRequest,
     PlannerInput,
@@ -124,7 +124,7 @@ def broadcast(situation, planned):
 def test_what_has_no_deadline_leaves_the_only_utxo_to_htlcs_in_flight():
     idle = commitment()
     planned = plan(at(40, coin(100_000_000), commitments=[idle], exposures=[ChannelExposure(900_000, 3_000)]))
-    assert (planned.bumps, planned.obstacles) == ([], {idle.outpoint: BumpObstacle.RESERVED})
+    assert (planned.bumps, planned.delay_reasons) == ([], {idle.outpoint: DelayReason.RESERVED})
     assert plan(at(40, coin(100_000_000), commitments=[idle])).bumps
 
 
@@ -178,7 +178,7 @@ def test_a_short_wallet_pays_the_estimate_for_the_most_value():
     planned = plan(at(20, coin(20_000), commitments=[small, large]))
     assert planned.bumps[0].commitment == large
     assert planned.bumps[0].selection.feerate_per_kw >= 5_000
-    assert planned.obstacles == {small.outpoint: BumpObstacle.NO_FUNDS}
+    assert planned.delay_reasons == {small.outpoint: DelayReason.NO_FUNDS}
 
 
 @pytest.mark.parametrize(
@@ -215,7 +215,7 @@ def test_an_htlc_in_its_last_blocks_gets_what_is_saved_for_a_later_one():
 def test_a_bid_that_its_ancestors_keep_below_the_estimate_stays_cheap_to_replace():
     before = at(80, coin(8_900_000, 2_100), htlcs=[htlc(287_000)])
     planned = plan(before)
-    assert list(planned.obstacles.values()) == [BumpObstacle.NO_FUNDS]
+    assert list(planned.delay_reasons.values()) == [DelayReason.NO_FUNDS]
     after = broadcast(before, planned)
     (bump,) = plan(replace(after, coins=(*after.coins, coin(1_000_000)))).bumps
     assert (bump.selection.feerate_per_kw >= 20_000, bump.selection.fee_sat < 60_000) == (True, True)
@@ -350,7 +350,7 @@ def test_an_absurd_estimate_counts_as_the_highest_feerate():
 def test_a_commitment_with_htlcs_that_gets_no_child_has_an_obstacle(sat, left):
     request = commitment(sat, left=left, balance_sat=0, fee_sat=800)
     planned = plan(at(100, coin(5_000_000), commitments=[request]))
-    assert (planned.bumps, planned.obstacles) == ([], {request.outpoint: BumpObstacle.TOO_EXPENSIVE})
+    assert (planned.bumps, planned.delay_reasons) == ([], {request.outpoint: DelayReason.TOO_EXPENSIVE})
 
 
 def test_no_refused_transaction_is_planned_again():
@@ -619,7 +619,7 @@ def test_one_utxo_is_split_for_the_closes_that_wait_for_it_to_confirm():
     requests = [zero_fee(commitment(900_000)) for _ in range(5)]
     planned = plan(at(20, coin(10**8), commitments=requests))
     assert [len(each.selection.change_sat) >= 4 for each in planned.bumps] == [True]
-    assert (list(planned.obstacles.values()), planned.lacking_sat) == ([BumpObstacle.UNCONFIRMED] * 4, 0)
+    assert (list(planned.delay_reasons.values()), planned.lacking_sat) == ([DelayReason.UNCONFIRMED] * 4, 0)
 
 
 def test_a_larger_close_that_has_time_yields_the_only_utxo_to_one_in_its_last_blocks():
@@ -659,7 +659,7 @@ def test_a_conflicting_spend_of_the_funding_is_replaced_only_if_it_is_slow(rival
 def test_a_zero_fee_commitment_waits_for_its_funding():
     request = zero_fee(commitment(900_000), funding=coin(10**6, 200).utxo)
     planned = plan(at(40, coin(10**6), commitments=[request]))
-    assert (planned.bumps, planned.obstacles) == ([], {request.outpoint: BumpObstacle.FUNDING})
+    assert (planned.bumps, planned.delay_reasons) == ([], {request.outpoint: DelayReason.FUNDING})
 
 
 def test_our_output_of_the_peers_commitment_pays_when_others_have_taken_the_wallet():
@@ -682,5 +682,5 @@ def test_slow_change_is_confirmed_first_since_package_rbf_takes_no_unconfirmed_u
 def test_idle_closes_leave_the_wallet_to_an_htlc_that_is_too_expensive_for_the_round(sat, is_kept):
     waiting = htlc(sat, left=60)
     planned = plan(at(100, coin(30_000), commitments=[commitment()], htlcs=[waiting]))
-    assert planned.obstacles[waiting.outpoint] is BumpObstacle.TOO_EXPENSIVE
+    assert planned.delay_reasons[waiting.outpoint] is DelayReason.TOO_EXPENSIVE
     assert (not planned.bumps) is is_kept

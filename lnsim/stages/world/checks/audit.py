@@ -57,7 +57,7 @@ class StateAudit:
         self,
         backends: Callable[[], Mapping[str, Backend]],
         runtime: Callable[[], Runtime],
-        complain: Callable[[str], None],
+        report_violation: Callable[[str], None],
         has_lost_data: Callable[[], bool] = bool,
     ) -> None:
         """`backends`: the running ones by name, the node under test first.
@@ -66,7 +66,7 @@ class StateAudit:
         """
         self._backends = backends
         self._runtime = runtime
-        self._complain = complain
+        self._report_violation = report_violation
         self._has_lost_data = has_lost_data
         self._rehearsal = ForceCloseDryRun()
 
@@ -79,22 +79,22 @@ class StateAudit:
             names = list(self._backends())
             name = names[turn // 2 % len(names) if turn % 2 else 0] if names else ""
             if found := [*self._contradictions(), *self._ends(), *await self.look(name)]:
-                for complaint in found[:MAX_TOLD]:
-                    self._complain(complaint)
+                for violation in found[:MAX_TOLD]:
+                    self._report_violation(violation)
                 return
 
     def published(self, name: str, tx: bytes) -> None:
         """Check a transaction that a node is broadcasting right now."""
         backend = self._backends().get(name)
         with suppress(StoreUnavailable):
-            for complaint in premature(backend, tx) if backend else ():
-                self._complain(f"{name} publishes {complaint}")
+            for violation in premature(backend, tx) if backend else ():
+                self._report_violation(f"{name} publishes {violation}")
 
     def _contradictions(self) -> Iterator[str]:
         for name, backend in self._backends().items():
             # a stop leaves some decisions to the next start
             if backend.running and backend.journal.is_settled and not backend.stop_requested.is_set():
-                yield from (f"{name}: {complaint}" for complaint in contradictions(backend))
+                yield from (f"{name}: {violation}" for violation in contradictions(backend))
 
     def _ends(self) -> list[str]:
         """The problems that a force close of any channel would have now."""
@@ -147,7 +147,7 @@ def contradictions(backend: Backend) -> Iterator[str]:
         if channel.phase in UPDATING:
             name = f"channel {channel.channel_id.hex()[:8]}"
             said = chain(_sums(channel), _unsaid(backend, state, channel), _unowned(backend, state, channel))
-            yield from (f"{name}: {complaint}" for complaint in said)
+            yield from (f"{name}: {violation}" for violation in said)
     # a stale channel drops its unsigned HTLCs, whose payments stay pending: they may have been signed after the copy
     numbers = {channel.channel_id: channel.next_offered_id for channel in channels if not channel.is_stale}
     for key in (*ties, *parts):

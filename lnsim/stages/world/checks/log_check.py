@@ -24,7 +24,7 @@ class ErrorLogChecker:
 
     def __init__(
         self,
-        complain: Callable[[str], None],
+        report_violation: Callable[[str], None],
         honest: Callable[[], Collection[str]],
         has_lost_data: Callable[[], bool] = bool,
     ) -> None:
@@ -33,7 +33,7 @@ class ErrorLogChecker:
         `has_lost_data`: whether the hub has lost data.
         """
         self._has_lost_data = has_lost_data
-        self._complain = complain
+        self._report_violation = report_violation
         self._honest = honest
         self.is_silent = False  # log nothing: among many runs, the lines would bury the findings
         self.bypassed: Collection[str] = ()  # nodes that find a close of their own which they never made
@@ -58,4 +58,4 @@ class ErrorLogChecker:
         words = [f"{key}={value}" for key, value in event.items() if key not in UNSAID]
         if event.get("exc_info"):
             words.append(repr(sys.exc_info()[1]))
-        self._complain(f"{who} logged {name}: {' '.join(words)}")
+        self._report_violation(f"{who} logged {name}: {' '.join(words)}")

@@ -48,7 +48,7 @@ def _cluster_info(node: Node) -> ClusterInfo:
             "epoch": node.epoch,
             "block_height": node.chain.height,
             "chain_failure": node.chain.failure,
-            "chain_trouble": trouble.text if (trouble := node.chain.health.trouble) else None,
+            "chain_trouble": problem.text if (problem := node.chain.health.problem) else None,
             "bitcoinds": bitcoinds(node),
             "channels": len(node.channels.by_id),
             "graph_sequence": node.graph.sequence,

@@ -51,7 +51,7 @@ class StatusHandlers(Handlers):
             "block_hash": node.chain.tip.hash[::-1].hex(),
             "block_age_s": round(node.chain.health.block_age_s),
             "chain_failure": node.chain.failure,
-            "chain_trouble": trouble.text if (trouble := node.chain.health.trouble) else None,
+            "chain_trouble": problem.text if (problem := node.chain.health.problem) else None,
             "bitcoinds": bitcoinds(node),
             "epoch": node.epoch,
             "version": node.version,

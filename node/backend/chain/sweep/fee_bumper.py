@@ -24,7 +24,7 @@ from node.channel.onchain.claim_fees import (
 from node.channel.onchain.claim_witness import signed
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.wallet.planner import caps
-from node.wallet.planner.model import BumpObstacle
+from node.wallet.planner.model import DelayReason
 
 VERSION = 2  # BIP 68: enables relative timelocks
 
@@ -96,7 +96,7 @@ class FeeBumper:
             if self._sweeps.min_feerate(due.record) or affords(due.claim, sweep_weight([due.claim]), wanted):
                 worth.append(due)
             else:
-                self._sweeps.note_obstacle(due.claim, BumpObstacle.TOO_EXPENSIVE, wanted)
+                self._sweeps.note_delay_reason(due.claim, DelayReason.TOO_EXPENSIVE, wanted)
         if not worth:
             return
         claims = [due.claim for due in worth]
@@ -115,7 +115,7 @@ class FeeBumper:
         # The fee that the dust limit leaves may be below the minimum relay fee.
         if whole_sat - paid_sat < max(1, fee_sat(min(feerate, MIN_FEERATE_PER_KW), size)):
             for due in batch:
-                self._sweeps.note_obstacle(due.claim, BumpObstacle.TOO_EXPENSIVE, feerate)
+                self._sweeps.note_delay_reason(due.claim, DelayReason.TOO_EXPENSIVE, feerate)
             return
         is_wished = any(self._sweeps.min_feerate(due.record) for due in batch)
         caps.check_sweep(claims, whole_sat - paid_sat, height, is_wished=is_wished)
@@ -164,7 +164,7 @@ def target(
     )
     wanted = max(wanted, min(sweeps.min_feerate(due.record), hard_limit_per_kw(claim.sat, size)))
     if not wanted:
-        sweeps.note_obstacle(due.claim, BumpObstacle.TOO_EXPENSIVE, estimates[min(estimates)])
+        sweeps.note_delay_reason(due.claim, DelayReason.TOO_EXPENSIVE, estimates[min(estimates)])
     return wanted or None
 
 

@@ -13,12 +13,12 @@ from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.transaction import weight
 from node.channel.onchain.claims import ClaimableOutput
 from node.wallet.planner.jobs import REACHED_PERCENT
-from node.wallet.planner.model import BumpObstacle
+from node.wallet.planner.model import DelayReason
 
 NO_ANCHOR = "its commitment has no anchor that we can spend"
 NOTHING_LEFT = "it has no output left to sweep"
 NO_REPLACEMENT = "its transactions are at their caps or have a presigned fee; see `closes`"
-PASSING_OBSTACLES = frozenset({BumpObstacle.UNCONFIRMED.value, BumpObstacle.FUNDING.value})
+PASSING_DELAY_REASONS = frozenset({DelayReason.UNCONFIRMED.value, DelayReason.FUNDING.value})
 
 
 class ManualBump:
@@ -61,5 +61,11 @@ class ManualBump:
                 before is None or sweep.txid != before.txid or sweep.feerate_per_kw >= self._least_per_kw
             ):
                 return None
-        obstacles = [self._sweeps.obstacles[key] for key in self._outpoints if key in self._sweeps.obstacles]
-        return None if PASSING_OBSTACLES.intersection(obstacles) else next(iter(obstacles), NO_REPLACEMENT)
+        delay_reasons = [
+            self._sweeps.delay_reasons[key] for key in self._outpoints if key in self._sweeps.delay_reasons
+        ]
+        return (
+            None
+            if PASSING_DELAY_REASONS.intersection(delay_reasons)
+            else next(iter(delay_reasons), NO_REPLACEMENT)
+        )

@@ -98,7 +98,7 @@ class SharedAnchorLookup:
             if state.our_child is None:
                 self._sweeps.forget(anchor)
             if state.rival is not None:
-                self._sweeps.obstacles.setdefault(anchor, CARRIED)
+                self._sweeps.delay_reasons.setdefault(anchor, CARRIED)
         return states
 
     async def _state(

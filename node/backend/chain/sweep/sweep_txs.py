@@ -25,7 +25,7 @@ from node.channel.onchain.claim_witness import is_ours
 from node.channel.onchain.claims import ClaimableOutput
 from node.errors import Refused
 from node.runtime import logs
-from node.wallet.planner.model import BumpObstacle
+from node.wallet.planner.model import DelayReason
 
 log = logs.get("claim")
 
@@ -63,7 +63,7 @@ class SweepTxTracker:
         self.tip_height = 0  # bitcoind's, which may be ahead of the block that we are processing
         self.has_evicted = False  # a replacement took descendants with it, which have to be rebuilt
         self.rejected: dict[Outpoint, str] = {}  # outputs whose last sweep bitcoind rejected, and why
-        self.obstacles: dict[Outpoint, str] = {}  # why an output has no sweep, for display
+        self.delay_reasons: dict[Outpoint, str] = {}  # why an output has no sweep, for display
 
     def get(self, outpoint: Outpoint) -> SweepTx | None:
         return self._bids.get(outpoint)
@@ -81,7 +81,7 @@ class SweepTxTracker:
 
     def keep(self, outpoints: Collection[Outpoint]) -> None:
         """Forget all outputs but these: a block has spent them, or a reorg has removed them."""
-        for known in (self._bids, self._offered, self.rejected, self.obstacles):
+        for known in (self._bids, self._offered, self.rejected, self.delay_reasons):
             for outpoint in known.keys() - outpoints:
                 del known[outpoint]
 
@@ -174,20 +174,22 @@ class SweepTxTracker:
         last, is_passed_over = self.last(outpoint, height)
         return paced(wanted, estimates[TARGETS[0]], last, is_next_block=is_passed_over)
 
-    def note_obstacle(self, claim: ClaimableOutput, obstacle: BumpObstacle, feerate_per_kw: int) -> None:
+    def note_delay_reason(
+        self, claim: ClaimableOutput, delay_reason: DelayReason, feerate_per_kw: int
+    ) -> None:
         """Record why the output is not swept, and log it once."""
-        if self.obstacles.get(claim.outpoint) == obstacle.value:
+        if self.delay_reasons.get(claim.outpoint) == delay_reason.value:
             return
-        self.obstacles[claim.outpoint] = obstacle.value
-        if obstacle is BumpObstacle.TOO_EXPENSIVE:
+        self.delay_reasons[claim.outpoint] = delay_reason.value
+        if delay_reason is DelayReason.TOO_EXPENSIVE:
             log.info("not_worth_claiming", what=claim.what, sat=claim.sat, feerate_per_kw=feerate_per_kw)
-        elif obstacle is BumpObstacle.OUTBID:
+        elif delay_reason is DelayReason.OUTBID:
             log.warning("not_worth_more", what=claim.what, sat=claim.sat, feerate_per_kw=feerate_per_kw)
 
     def is_left_to_peer(self, due: SweepableOutput) -> bool:
         """Whether to leave the peer's spend alone, since it reveals a preimage that settles upstream."""
         if due.claim.htlc_id is not None:
-            self.obstacles[due.claim.outpoint] = "claimed by the peer with the preimage"
+            self.delay_reasons[due.claim.outpoint] = "claimed by the peer with the preimage"
         return due.claim.htlc_id is not None
 
     def offered(self, outpoint: Outpoint, feerate_per_kw: int) -> None:
@@ -218,7 +220,7 @@ class SweepTxTracker:
         must = is_rival or is_urgent(claim.deadline_height, self.tip_height) or self.min_feerate(due.record)
         if needed > max(wanted, most if must else 0):
             if is_rival:
-                self.note_obstacle(claim, BumpObstacle.OUTBID, needed)
+                self.note_delay_reason(claim, DelayReason.OUTBID, needed)
             return self._if_untrusted(wanted)
         return SweepProposal(max(wanted, needed), entry)
 
@@ -237,13 +239,13 @@ class SweepTxTracker:
             await self._publisher.send_claim(tx)
         except BitcoindRpcError as error:
             why = {claim.outpoint: f"rejected by bitcoind: {error}" for claim in claims}
-            self.obstacles |= why
+            self.delay_reasons |= why
             self.rejected |= why
             raise
         sweep = SweepTx(txid_of(tx), feerate_per_kw)
         for claim in claims:
             self._bids[claim.outpoint] = sweep
-            self.obstacles.pop(claim.outpoint, None)
+            self.delay_reasons.pop(claim.outpoint, None)
             self.rejected.pop(claim.outpoint, None)
         log.info(
             "claim",

@@ -203,7 +203,7 @@ class Sweeper:
         elif bid is not None:
             state = "waits for a block"
         else:
-            state = self._bids.obstacles.get(claim.outpoint, "not bid for yet")
+            state = self._bids.delay_reasons.get(claim.outpoint, "not bid for yet")
         return {
             "what": claim.what,
             "sat": claim.sat,
@@ -297,7 +297,7 @@ class Sweeper:
         self._is_asked |= self._bids.has_evicted
         self._bids.has_evicted = False
         self._is_incomplete |= self._bumps.is_incomplete
-        if self._tidied_height != self._height and self._wallet.trouble is None:
+        if self._tidied_height != self._height and self._wallet.problem is None:
             self._tidied_height = self._height
             await self._bumps.abandon_dead()
         with suppress(Refused):
@@ -475,7 +475,7 @@ class Sweeper:
                 log.warning("not_pushed", txid=claim.txid[::-1].hex(), error=str(error))
             else:
                 log.warning("not_claimed", what=claim.what, sat=claim.sat, error=str(error))
-            self._bids.obstacles.setdefault(claim.outpoint, str(error))
+            self._bids.delay_reasons.setdefault(claim.outpoint, str(error))
             self._is_incomplete |= not (isinstance(error, BitcoindRpcError) and error.code in REJECTED)
             return error
         except Exception as error:

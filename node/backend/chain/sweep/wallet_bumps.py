@@ -48,7 +48,7 @@ from node.errors import Refused
 from node.runtime import logs
 from node.wallet.planner import caps
 from node.wallet.planner.model import (
-    BumpObstacle,
+    DelayReason,
     FeePlan,
     HtlcAtStake,
     PlannedBump,
@@ -200,9 +200,9 @@ class WalletFeeBumper:
         while True:
             await asyncio.sleep(0)
             planned = plan(refusals.applied(situation))
-            if not has_looked and BumpObstacle.NO_FUNDS in planned.obstacles.values():
+            if not has_looked and DelayReason.NO_FUNDS in planned.delay_reasons.values():
                 has_looked = True
-                unpaid = {each for each, why in planned.obstacles.items() if why is BumpObstacle.NO_FUNDS}
+                unpaid = {each for each, why in planned.delay_reasons.items() if why is DelayReason.NO_FUNDS}
                 if await survey.look_for_withdrawals(unpaid):
                     situation = await survey.situation()
                     continue
@@ -217,7 +217,7 @@ class WalletFeeBumper:
                 return bool(sent) and (planned.is_partial or sent < len(planned.bumps))
 
     def _report(self, planned: FeePlan, demand: WalletFeeDemand, refusals: MempoolRefusals) -> None:
-        """Record obstacles. A bump that the mempool rejected as too low still counts as lacking its fee."""
+        """Record why claims are delayed. A bump that the mempool rejected as too low still counts as lacking its fee."""
         self.lacking_sat = max(planned.lacking_sat, self.lacking_sat if refusals.blocked else 0)
         self.is_htlc_short &= bool(refusals.blocked)
         self.is_htlc_short |= planned.lacking_sat > planned.idle_lacking_sat
@@ -229,18 +229,18 @@ class WalletFeeBumper:
         self._short = {
             outpoint: HtlcAtStake(sat, deadline)
             for outpoint, (sat, deadline) in stakes.items()
-            if planned.obstacles.get(outpoint) is BumpObstacle.NO_FUNDS
+            if planned.delay_reasons.get(outpoint) is DelayReason.NO_FUNDS
             and deadline
             and deadline - demand.height <= CLOSE_BLOCKS
         }
         claims = [*(due.claim for due in demand.dues), *filter(None, (each.anchor for each in demand.stuck))]
         for claim in claims:
-            obstacle = planned.obstacles.get(claim.outpoint)
-            if obstacle is BumpObstacle.NO_FUNDS and self.coins.failure is not None:
-                self._sweeps.obstacles[claim.outpoint] = str(self.coins.failure)
+            delay_reason = planned.delay_reasons.get(claim.outpoint)
+            if delay_reason is DelayReason.NO_FUNDS and self.coins.failure is not None:
+                self._sweeps.delay_reasons[claim.outpoint] = str(self.coins.failure)
                 log.warning("not_claimed", what=claim.what, sat=claim.sat, error=str(self.coins.failure))
-            elif obstacle is not None:
-                self._sweeps.note_obstacle(claim, obstacle, demand.estimates[min(demand.estimates)])
+            elif delay_reason is not None:
+                self._sweeps.note_delay_reason(claim, delay_reason, demand.estimates[min(demand.estimates)])
 
     async def _broadcast_all(
         self, planned: FeePlan, demand: WalletFeeDemand, situation: PlannerInput, refusals: MempoolRefusals
@@ -378,7 +378,7 @@ class WalletFeeBumper:
         self._children[anchor.outpoint] = frozenset(each.outpoint for each in inputs)
         self._sweeps.offered(anchor.outpoint, chosen.feerate_per_kw)  # a rejected child is no attempt
         self._sweeps.adopt(anchor.outpoint, SweepTx(txid_of(child), chosen.feerate_per_kw))
-        self._sweeps.obstacles.pop(anchor.outpoint, None)
+        self._sweeps.delay_reasons.pop(anchor.outpoint, None)
         log.info(
             "pushed",
             channel=record.channel.channel_id.hex(),

@@ -84,11 +84,11 @@ class Contributions:
             case fx.SignContribution(tx):
                 selection = self._selected.pop(record, _Selection({}, 0, is_for_peer=False))
                 held = self.shared.reserved(self._height()) | selection.inputs
-                obstacle = "" if all(each.outpoint in held for each in tx.local_inputs) else RELEASED
+                rejection_reason = "" if all(each.outpoint in held for each in tx.local_inputs) else RELEASED
                 if not self.shared.add(tx, self._height(), is_for_peer=selection.is_for_peer):
-                    obstacle = OF_TWO_CHANNELS
+                    rejection_reason = OF_TWO_CHANNELS
                 self._update()
-                self._runtime.spawn(self._sign(record, tx, obstacle), "sign contribution")
+                self._runtime.spawn(self._sign(record, tx, rejection_reason), "sign contribution")
             case fx.ReleaseContribution(txid) if txid:
                 self.shared.discard(txid, record.channel.channel_id)
                 self._update()
@@ -240,10 +240,10 @@ class Contributions:
 
     # signing
 
-    async def _sign(self, record: ChannelRecord, tx: SharedTransaction, obstacle: str) -> None:
+    async def _sign(self, record: ChannelRecord, tx: SharedTransaction, rejection_reason: str) -> None:
         try:
             await self._journal.stored()
-            _refuse(obstacle)
+            _refuse(rejection_reason)
             await self._check_remote_inputs(tx)
             await self._check_reserve_is_elsewhere(tx)
             await self.shared.follow(tx.txid, self._height())
@@ -321,9 +321,9 @@ class Contributions:
                 log.warning("contribution_not_reclaimed", channel=channel_id.hex(), error=str(error))
 
 
-def _refuse(obstacle: str) -> None:
-    if obstacle:
-        raise Refused(obstacle)
+def _refuse(rejection_reason: str) -> None:
+    if rejection_reason:
+        raise Refused(rejection_reason)
 
 
 def _bare(raw: bytes) -> bytes:

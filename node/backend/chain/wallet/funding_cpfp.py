@@ -63,17 +63,17 @@ class FundingCpfp:
         self._publisher = publisher
         self._manual = manual
         self._paired_htlc = paired_htlc
-        self._obstacles: dict[bytes, str] = {}
+        self._delay_reasons: dict[bytes, str] = {}
 
     @property
-    def obstacles(self) -> dict[bytes, str]:
+    def delay_reasons(self) -> dict[bytes, str]:
         """By txid: why an urgent funding pays too little. May run before its channel sees the block."""
-        waiting = self._publisher.waiting if self._obstacles else {}
-        return {txid: why for txid, why in self._obstacles.items() if txid in waiting}
+        waiting = self._publisher.waiting if self._delay_reasons else {}
+        return {txid: why for txid, why in self._delay_reasons.items() if txid in waiting}
 
     async def bump(self, height: int, market_per_kw: int) -> None:
         """Bump the urgent fundings to at least `market_per_kw`. Called at startup and at every block."""
-        obstacles = {}
+        delay_reasons = {}
         if self._urgent(height):
             async with self._precedence.own(), self._reserve.spending:
                 for txid, (tx, at_stake) in self._urgent(height).items():
@@ -82,9 +82,9 @@ class FundingCpfp:
                         async with self._fundings.exclusive():  # a force close may add a child too
                             await self._bump(tx, at_stake, estimate)
                     except Refused as error:
-                        obstacles[txid] = str(error)
+                        delay_reasons[txid] = str(error)
                         log.warning("funding_not_bumped", txid=txid[::-1].hex(), error=str(error))
-        self._obstacles = obstacles
+        self._delay_reasons = delay_reasons
 
     def _urgent(self, height: int) -> dict[bytes, tuple[bytes, list[UrgentHtlc]]]:
         """The urgent fundings and their HTLCs, by txid: one transaction may fund several channels."""

@@ -52,7 +52,7 @@ class WalletHealth:
         self._gives_addresses = True
         self.looking = asyncio.Lock()
         self._is_other = False  # the wallet does not own the known address
-        self.trouble: WalletProblem | None = None
+        self.problem: WalletProblem | None = None
         self.replaced_height: int | None = None
         self.generation = 0  # counts the wallets
         self.script = b""
@@ -93,7 +93,7 @@ class WalletHealth:
         self._scripts.clear()
         self._pay_to(script)
         self._is_stale = self._is_other = False
-        self.trouble = self.replaced_height = None
+        self.problem = self.replaced_height = None
         self._gives_addresses = True
 
     def _pay_to(self, script: bytes) -> None:
@@ -121,21 +121,21 @@ class WalletHealth:
 
     async def _look(self, height: int) -> None:
         try:
-            trouble = await self._ask(height)
+            problem = await self._ask(height)
         except BitcoindRpcError as error:
             causes = {NO_SUCH_WALLET: WalletProblem.NOT_LOADED, WHICH_WALLET: WalletProblem.AMBIGUOUS}
-            trouble = causes.get(error.code, WalletProblem.FAILING)
+            problem = causes.get(error.code, WalletProblem.FAILING)
             self._is_stale = True
-            is_gone = trouble is WalletProblem.NOT_LOADED and await self._is_gone()
+            is_gone = problem is WalletProblem.NOT_LOADED and await self._is_gone()
             self._update_shutdown_script(may_be_lost=is_gone or self._is_other)
         except Refused:
             return
-        if trouble is not self.trouble:
-            if trouble is None:
+        if problem is not self.problem:
+            if problem is None:
                 log.info("wallet_usable", name=self.name)
             else:
-                log.error("wallet_unusable", name=self.name, why=trouble.value[0], remedy=trouble.value[1])
-        self.trouble, self._gives_addresses = trouble, True
+                log.error("wallet_unusable", name=self.name, why=problem.value[0], remedy=problem.value[1])
+        self.problem, self._gives_addresses = problem, True
         if self.replaced_height is not None and height >= self.replaced_height + REPLACED_BLOCKS:
             self.replaced_height = None
 

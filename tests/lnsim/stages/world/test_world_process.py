@@ -18,7 +18,7 @@ def test_a_clean_up_that_a_kill_leaves_waiting_is_no_complaint():
 
     async def story():
         world, complaints = World(1), []
-        world.complain = complaints.append
+        world.report_violation = complaints.append
         for _ in range(2):  # the second life replaces the first, which nothing holds then
             runtime = world.process("backend")
             runtime.spawn(never_ends(), "call")

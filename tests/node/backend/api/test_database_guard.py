@@ -57,6 +57,6 @@ async def test_a_standby_without_a_leader_names_the_database():
         return msgspec.json.decode(sent.get_nowait()["body"])
 
     assert [alarm["code"] for alarm in await post("alarms")] == ["leader_unreachable"]
-    standby.database_trouble("database: connection refused")
+    standby.note_database_error("database: connection refused")
     assert await post("alarms") == [AWAY.info]
     assert AWAY.text in (await post("payments"))["error"]

@@ -48,7 +48,7 @@ def stall(bench):
 
 async def a_block(bench):
     bench.chain.mine(1)
-    await bench.until(lambda: bench.backend.chain.health.trouble is None)
+    await bench.until(lambda: bench.backend.chain.health.problem is None)
 
 
 def asks_for_a_channel(bench):

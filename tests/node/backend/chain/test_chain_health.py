@@ -120,8 +120,8 @@ def test_channels_are_refused_at_once_and_payments_once_the_height_may_be_wrong(
 
 
 def test_a_start_does_not_make_an_old_tip_new():
-    assert Alarm(tip_age_s=7_300).health.trouble.cause == STALLED
-    assert Alarm(tip_age_s=-7_300).health.trouble is None, "miners' clocks may be ahead"
+    assert Alarm(tip_age_s=7_300).health.problem.cause == STALLED
+    assert Alarm(tip_age_s=-7_300).health.problem is None, "miners' clocks may be ahead"
 
 
 def test_the_log_says_what_has_changed_and_only_then(capsys):

@@ -68,7 +68,7 @@ async def test_the_backend_follows_a_member_tower(cluster, monkeypatch):
     tower = await start_tower(cluster, joined.settings, network="signet")
     await until(lambda: list(cluster.leader.towers.by_key) == [tower.key])
     membership.since_s = 0.0
-    await until(lambda: "bitcoind is on another network" in membership.tower_trouble("t1"))
+    await until(lambda: "bitcoind is on another network" in membership.tower_error("t1"))
     monkeypatch.setattr("node.backend.api.tower_alarms.FAILING_S", 0.0)
     assert 'the tower "t1" fails' in next(tower_alarms(cluster.leader))[0]
 

@@ -98,7 +98,7 @@ async def test_an_unreadable_list_admits_nobody_until_it_is_back(cluster, ca):
     path = ca.place / "revoked.pem"
     whole = path.read_bytes()
     path.unlink()
-    await until(lambda: cluster.leader.tls.list_trouble)
+    await until(lambda: cluster.leader.tls.crl_error)
     assert cluster.frontend.uplink.is_up
     assert any("no frontend is admitted" in each["text"] for each in await cluster.api.alarms())
     cluster.runtime.shift_s = tls.UNREADABLE_LIST_GRACE_S + 1

@@ -22,7 +22,7 @@ from postgres_server import Server
 from waiting import block_until
 
 from node.backend.store import lease as leases
-from node.backend.store.postgres_session import POOLED, database_obstacles
+from node.backend.store.postgres_session import POOLED, database_problems
 from node.backend.store.postgres_store import prepare
 from node.backend.store.store import SCHEMA_VERSION, StoreUnavailable
 from node.errors import Refused
@@ -309,9 +309,9 @@ def test_the_doctor_flags_what_makes_a_commit_less_than_durable(server, url):
 def test_a_pooler_fails_doctor_and_gets_no_new_node(server):
     url = server.database()
     with closing(Relay(server, url, tells_client=True)) as relay:
-        assert database_obstacles(relay.url) == [], "a plain proxy is fine"
+        assert database_problems(relay.url) == [], "a plain proxy is fine"
         relay.hides_process_id = True
-        assert database_obstacles(relay.url) == [POOLED]
+        assert database_problems(relay.url) == [POOLED]
         assert complaints(relay.url) == [Severity.BAD]
         with pytest.raises(Refused, match="connection pooler"):
             prepare(relay.url)

@@ -10,7 +10,7 @@ from served_chain import pass_for, served
 from typer.testing import CliRunner
 
 from lnsim.chain.embedded import EmbeddedBitcoind
-from node.backend.start_checks import start_obstacles
+from node.backend.start_checks import start_problems
 from node.cli import app
 from node.operations.doctor.backend import chain
 from node.operations.doctor.finding import Severity
@@ -63,9 +63,9 @@ async def test_doctor_warns_of_the_bitcoind_that_the_backend_waits_for(core, tmp
 
 
 async def test_an_outage_of_bitcoind_is_a_passing_obstacle(core):
-    assert await start_obstacles(BackendConfig(), core.client(), has_channels=False) == []
+    assert await start_problems(BackendConfig(), core.client(), has_channels=False) == []
     core.is_there = False
-    (obstacle,) = await start_obstacles(BackendConfig(), core.client(), has_channels=False)
+    (obstacle,) = await start_problems(BackendConfig(), core.client(), has_channels=False)
     assert obstacle.is_passing
 
 
