@@ -289,7 +289,7 @@ async def send_coins(node: HandlerContext, request: ln.SendCoinsRequest) -> ln.S
     """`send_all` leaves the anchor reserve in the wallet."""
     if request.send_all and request.amount:
         raise request_error("amount set while SendAll is active")
-    more, coins = await _purse(node, request), spending.coins(request.outpoints)
+    more, coins = await _tx_options(node, request), spending.coins(request.outpoints)
     amount_sat = None if request.send_all else request.amount
     try:
         sent = await node.within(SEND_S).withdraw(
@@ -303,7 +303,7 @@ async def send_coins(node: HandlerContext, request: ln.SendCoinsRequest) -> ln.S
 
 @serve("lnrpc.Lightning.SendMany", reads=f"AddrToAmount {SEND_FIELDS}", hints=spending.SELECTION_HINT)
 async def send_many(node: HandlerContext, request: ln.SendManyRequest) -> ln.SendManyResponse:
-    more, outputs = await _purse(node, request), dict(request.AddrToAmount)
+    more, outputs = await _tx_options(node, request), dict(request.AddrToAmount)
     try:
         sent = await node.within(SEND_S).withdrawmany(outputs=outputs, **more)
     except NodeRefusedError:
@@ -338,7 +338,7 @@ async def send_outputs(node: HandlerContext, request: kit.SendOutputsRequest) ->
     return kit.SendOutputsResponse(raw_tx=bytes.fromhex(details["tx"]))
 
 
-async def _purse(
+async def _tx_options(
     node: HandlerContext, request: ln.SendCoinsRequest | ln.SendManyRequest
 ) -> WithdrawArguments:
     return WithdrawArguments(

@@ -113,16 +113,16 @@ class ChainControl:
         self,
         name: str,
         node: Call,
-        purse: tuple[int, int],
+        initial_utxos: tuple[int, int],
         payer: str,
         report_violation: Callable[[str], None],
     ) -> None:
         """Fund a running node's built-in wallet in the next block.
 
-        `purse`: the number of UTXOs, and the sat of each.
+        `initial_utxos`: the number of UTXOs, and the sat of each.
         """
         funds = self.track_builtin(name, node, report_violation)
-        await self._call(payer, "sendmany", "", await funds.payments(*purse))
+        await self._call(payer, "sendmany", "", await funds.payments(*initial_utxos))
         await self.mine(1)
 
     async def wallet_msat(self, wallet: str) -> int:

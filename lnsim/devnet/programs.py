@@ -161,7 +161,7 @@ class _FaultyStore(SqliteStore):
             time.sleep(POLL_S)
         self._check_disk()
         time.sleep(faults.commit_delay_s)
-        with self._outage.around(is_away=faults.is_database_away):
+        with self._outage.around(is_unreachable=faults.is_database_away):
             super().commit(statements)
 
     def _check_disk(self) -> None:

@@ -87,8 +87,8 @@ class NetworkStage(Stage):
     async def set_disk_delay(self, delay_s: float) -> None:
         change_faults(self.network, commit_delay_s=delay_s)
 
-    async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
-        change_faults(self.network, is_database_away=is_away)
+    async def set_database_unreachable(self, *, is_unreachable: bool, leader_alone: bool = False) -> None:
+        change_faults(self.network, is_database_away=is_unreachable)
 
 
 class NetworkStageWithHost(NetworkStage):

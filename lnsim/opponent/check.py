@@ -265,7 +265,7 @@ class EconomicCheck:
             race = []  # the node has failed it upstream, so only the blocks before that count
         text = f"the node lost a forward of {forward.sat:,} sat that expired at {expiry_height}"
         reasons = [
-            f"it could have paid for {len(missed)} blocks from {missed[0]} on, {self._situation(peer, missed[-1])}"
+            f"it could have paid for {len(missed)} blocks from {missed[0]} on, {self._describe_state(peer, missed[-1])}"
             for peer, chances in ((forward.source, in_time), (forward.target, outgoing))
             if len(missed := _missed(chances)) > MAX_MISSED_BLOCKS
         ]
@@ -333,7 +333,7 @@ class EconomicCheck:
         owed = (f for f in self._forwards if f.source is peer and self._known_height(f) < block.height - 1)
         return [htlc.spendable.outpoint for forward in owed if (htlc := _htlc_of(commitment, forward))]
 
-    def _situation(self, peer: OpponentPeer, height: int) -> str:
+    def _describe_state(self, peer: OpponentPeer, height: int) -> str:
         """What spent the channel's funding before this block, for the message."""
         name = f"channel {self._peers.index(peer)}"
         commitment = confirmed_commitment(self._chain, peer)

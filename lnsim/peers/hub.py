@@ -208,14 +208,16 @@ class NodeUnderTest:
         height: int = await self.chain.call("getblockcount")
         return height
 
-    async def start_chain(self, purses: Mapping[str, InitialUtxos], more_sat: int = 0) -> None:
+    async def start_chain(self, utxos_by_node: Mapping[str, InitialUtxos], more_sat: int = 0) -> None:
         """Start the chain, and fund a wallet for each name. Raises ProcessFailed, CallFailed.
 
         `more_sat`: extra funds for nodes with their own wallets, which `give` pays later.
         """
         directory = self.directory / "chain"
         directory.mkdir()
-        total_sat = more_sat + sum(purse.coins * purse.coin_sat for purse in purses.values())
+        total_sat = more_sat + sum(
+            initial_utxos.coins * initial_utxos.coin_sat for initial_utxos in utxos_by_node.values()
+        )
         blocks = MATURITY + SPARE_BLOCKS + total_sat // COINBASE_SAT
         if self.chain_program is None:
             argv = [*command("lnsim"), "chain", "--datadir", str(directory), "--blocks", str(blocks)]
@@ -224,7 +226,11 @@ class NodeUnderTest:
         else:
             self.endpoint = await self.chain_program.start(self.supervisor, directory, blocks)
         await self.give(
-            [output for name, purse in purses.items() for output in await self._coins(name, purse)]
+            [
+                output
+                for name, initial_utxos in utxos_by_node.items()
+                for output in await self._coins(name, initial_utxos)
+            ]
         )
 
     async def give(self, outputs: Sequence[tuple[str, str]]) -> None:
@@ -233,11 +239,11 @@ class NodeUnderTest:
             await self.miner.call("sendmany", "", dict(outputs[start : start + MAX_OUTPUTS]))
             await self.mine(1)
 
-    async def _coins(self, name: str, purse: InitialUtxos) -> list[tuple[str, str]]:
+    async def _coins(self, name: str, initial_utxos: InitialUtxos) -> list[tuple[str, str]]:
         """Create a wallet, and return the addresses and amounts to fund it with."""
         await self.chain.call("createwallet", name)
-        amount = in_coins(purse.coin_sat)
-        return [(await self.wallet(name).call("getnewaddress"), amount) for _ in range(purse.coins)]
+        amount = in_coins(initial_utxos.coin_sat)
+        return [(await self.wallet(name).call("getnewaddress"), amount) for _ in range(initial_utxos.coins)]
 
     async def start_backend(self, more: Mapping[str, Any], argv: Sequence[str] = ()) -> None:
         """`more` is added to its configuration; `argv` runs it, in place of `lnnode backend` or `standalone`."""

@@ -131,10 +131,10 @@ def compare(ones: Sequence[RunResult], twos: Sequence[RunResult], asked: Sequenc
     for text, each in wanted.items():
         if each.window is None and each.metric in samples:
             tested_as[text] = each.metric
-            samples[each.metric] = replace(samples[each.metric], way=_wished(each))
+            samples[each.metric] = replace(samples[each.metric], way=_better_direction(each))
         else:
             tested_as[text] = text
-            samples[text] = sampled(each.metric, partial(_found, text), _wished(each))
+            samples[text] = sampled(each.metric, partial(_found, text), _better_direction(each))
     found = _differences(samples, {*(asked or FIRST_ASKED), *tested_as.values()})
     expected = [
         replace(found[name], metric=text, held=(_held(ones, text), _held(twos, text)))
@@ -245,7 +245,7 @@ def _broken(ones: Sequence[RunResult], twos: Sequence[RunResult]) -> list[str]:
     return broken
 
 
-def _wished(wanted: Expectation) -> BetterDirection:
+def _better_direction(wanted: Expectation) -> BetterDirection:
     if wanted.comparison in AT_LEAST:
         return BetterDirection.UP
     return BetterDirection.DOWN if wanted.comparison in AT_MOST else direction(wanted.metric)

@@ -153,12 +153,12 @@ class PaymentRunner:
 
     def drop(self, due_s: float) -> None:
         """Count a payment that was offered and not started."""
-        tale = self._tale(due_s)
-        tale.count("shed")
+        metrics = self._payment_metrics(due_s)
+        metrics.count("shed")
         if (log := self._context.payment_log) is not None:
             log(PaymentLogLine(at_s=round(due_s, DIGITS), workload=self._name, outcome="dropped"))
-        names = {f"{scope}payments.{figure}" for scope in tale.scopes for figure in DROPS}
-        if ALL in tale.scopes and not any(
+        names = {f"{scope}payments.{figure}" for scope in metrics.scopes for figure in DROPS}
+        if ALL in metrics.scopes and not any(
             each.metric in names and (each.window is None or due_s in each.window) for each in self._expected
         ):
             self._recorder.count(UNEXPECTED_DROPS, at_s=due_s)
@@ -166,32 +166,32 @@ class PaymentRunner:
     async def make(self, payment: PlannedPayment, due_s: float | None = None) -> Outcome:
         """Make one payment. A failure raises nothing. `due_s` is its intended start, if that is not now."""
         clock, result = self._context.clock, cast(Result, {})
-        tale = self._tale(clock.now_s() if due_s is None else due_s)
-        tale.count("attempted")
+        metrics = self._payment_metrics(clock.now_s() if due_s is None else due_s)
+        metrics.count("attempted")
         progress = _Progress(payment.amount_msat)
         self.in_flight += 1
         self._context.rates.in_flight += 1
         try:
             amount_msat, result, service_s = await self._pay(payment, progress)
         except CallFailed as error:
-            return self._unanswered(payment, progress, tale, error)
+            return self._unanswered(payment, progress, metrics, error)
         except asyncio.CancelledError:
-            age_s = clock.now_s() - tale.at_s
-            tale.observe("payments.pending_age", age_s)
-            self._log(tale.at_s, payment, Outcome("pending", payment.amount_msat, latency_s=age_s))
+            age_s = clock.now_s() - metrics.at_s
+            metrics.observe("payments.pending_age", age_s)
+            self._log(metrics.at_s, payment, Outcome("pending", payment.amount_msat, latency_s=age_s))
             raise
         else:
             outcome = self._book(payment, amount_msat, result, service_s)
             if outcome.settled and "status" in result and (result.get("parts") or 1) > 1:
-                tale.count("multipart")
+                metrics.count("multipart")
             if payment.kind in OFFERS and outcome.settled:
-                tale.count("to_offers")
+                metrics.count("to_offers")
         finally:
             self.in_flight -= 1
             self._context.rates.in_flight -= 1
         now_s = clock.now_s()
-        outcome = replace(outcome, latency_s=now_s - tale.at_s)
-        tale.ended(outcome)
+        outcome = replace(outcome, latency_s=now_s - metrics.at_s)
+        metrics.ended(outcome)
         if outcome.settled:
             self._context.rates.settled(outcome.latency_s)
             self._count_throughput(now_s)
@@ -200,7 +200,7 @@ class PaymentRunner:
             if outcome.settled and self._context.payment_log is not None and self._context.logs_routes:
                 route = await self._route(payment.payer, cast(MeasuredOutcome, result))
         finally:
-            self._log(tale.at_s, payment, outcome, route)
+            self._log(metrics.at_s, payment, outcome, route)
         return outcome
 
     def _unanswered(
@@ -294,7 +294,7 @@ class PaymentRunner:
             )
         )
 
-    def _tale(self, due_s: float) -> PaymentMetrics:
+    def _payment_metrics(self, due_s: float) -> PaymentMetrics:
         if due_s < self._context.stage.scenario.warmup_s:
             return PaymentMetrics(self._recorder, (WARMUP,), due_s)
         stage = tuple(scope for scope, window in self._stages.items() if due_s in window)

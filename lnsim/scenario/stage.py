@@ -204,7 +204,7 @@ class Stage(ABC):
         """Add this delay to each of the backend's commits; 0 for none."""
         raise _not_ours("the target's disk")
 
-    async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
+    async def set_database_unreachable(self, *, is_unreachable: bool, leader_alone: bool = False) -> None:
         """Make the backend's database unreachable, or not. `leader_alone`: the standby still reaches it."""
         raise _not_ours("the target's database")
 

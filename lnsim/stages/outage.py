@@ -13,14 +13,14 @@ class DatabaseOutage:
         self._has_begun = False
 
     @contextmanager
-    def around(self, *, is_away: bool) -> Iterator[None]:
+    def around(self, *, is_unreachable: bool) -> Iterator[None]:
         """Wrap a commit.
 
         An outage's first transaction commits but loses its reply; later ones fail uncommitted.
         """
-        if is_away and self._has_begun:
+        if is_unreachable and self._has_begun:
             raise StoreUnavailable("the database is away")
-        self._has_begun = is_away
+        self._has_begun = is_unreachable
         yield
-        if is_away:
+        if is_unreachable:
             raise StoreUnavailable("the database went away while it answered")

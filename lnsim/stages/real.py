@@ -112,12 +112,14 @@ class ProcessStage(Stage):
         )
         self.gauges.workers({str(number): answer for number, answer in enumerate(answers) if answer})
 
-    def _purses(self) -> dict[str, InitialUtxos]:
+    def _utxos_by_node(self) -> dict[str, InitialUtxos]:
         """The initial UTXOs of each peer in a worker: enough for the channels that it funds, and some to spare."""
-        purses = wallets(self.scenario.topology)
+        utxos_by_node = wallets(self.scenario.topology)
         whole = [(group, spec) for group, spec in self._peers.items() if spec.channels is not None]
         return {
-            name: InitialUtxos(*purses[name]) for group, spec in whole for name in node_names(group, spec)
+            name: InitialUtxos(*utxos_by_node[name])
+            for group, spec in whole
+            for name in node_names(group, spec)
         }
 
     async def _hire(self) -> None:

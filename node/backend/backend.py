@@ -23,7 +23,7 @@ from node.backend.peers.seeds import is_public_chain
 from node.backend.store import identity
 from node.backend.store.damage import loading
 from node.backend.store.engine import check_engine, check_migration, engine_of
-from node.backend.store.journal import MAX_AWAY_S
+from node.backend.store.journal import MAX_UNREACHABLE_S
 from node.backend.store.store import COPY, Store
 from node.backend.store.tables import LIVE_CHANNELS
 from node.backend.store.watermark import WARNING, Watermark
@@ -287,7 +287,7 @@ class Backend(Node):
 
     def _link(self) -> FrontendLink:
         link = FrontendLink(self.runtime, self.switchboard, self, self.handshakes)
-        self.callers.add(link, self.runtime.monotonic())
+        self.awaiting_hello.add(link, self.runtime.monotonic())
         return link
 
     @property
@@ -305,7 +305,7 @@ class Backend(Node):
         if not self._is_silent:
             log.error("lease_ran_out", remedy="is the database away?")
         self._is_silent = True
-        if now_s - led_s > MAX_AWAY_S:
+        if now_s - led_s > MAX_UNREACHABLE_S:
             raise FatalError("the lease ran out and can't be renewed; nothing is lost: is the database away?")
 
     async def _run_timers(self, parts: Sequence[LifecycleHooks]) -> None:

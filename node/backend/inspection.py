@@ -57,7 +57,7 @@ def inspect(node: Node) -> Inspection:
 
 
 def _owned_received(node: Node) -> set[HtlcKey]:
-    held = (*node.intercepting.held, *node.lsp.jit.held, *(each for _, each, _ in node.lsp.holds.held))
+    held = (*node.interceptor.held, *node.lsp.jit.held, *(each for _, each, _ in node.lsp.holds.held))
     return {
         *node.circuits.upstream_keys,
         *node.htlcs.waiting_for_peer,

@@ -44,7 +44,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         # invoices and payments are known before any HTLC is decided
         LifecycleHooks(node.receiving.load, timers={TICK: node.receiving.on_tick}),
         LifecycleHooks(sending.load, timers={TICK: sending.on_tick}),
-        LifecycleHooks(node.learned.load),
+        LifecycleHooks(node.mission_control.load),
         # before the channels, which ask it whose session a frontend may still hold
         LifecycleHooks(resume=board.resume, timers={TICK: board.on_tick, BEAT: board.beat}),
         # before everything that reads channels
@@ -67,7 +67,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
             resume=lambda: announcer.resume(channels.by_id.values()),
             timers={SLOW: announcer.on_tick},
         ),
-        LifecycleHooks(node.intercepting.load, timers={TICK: node.intercepting.on_tick}),
+        LifecycleHooks(node.interceptor.load, timers={TICK: node.interceptor.on_tick}),
         LifecycleHooks(node.lsp.load, resume=node.lsp.resume, timers={TICK: node.lsp.on_tick}),
         # undecided HTLCs, once the announcer knows the short channel ids and the LSP its orders
         LifecycleHooks(resume=channels.resume_htlcs),
@@ -87,7 +87,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(
             recovery.backups.load, recovery.backups.restored, timers={TICK: recovery.backups.on_tick}
         ),
-        LifecycleHooks(node.past.load, timers={TICK: node.past.on_tick}),
+        LifecycleHooks(node.revocation_pruner.load, timers={TICK: node.revocation_pruner.on_tick}),
         LifecycleHooks(
             towers.load, towers.restored, towers.resume, {TICK: towers.on_tick, BEAT: towers.beat}
         ),
@@ -109,7 +109,7 @@ def _observers(node: Node) -> tuple[LifecycleHooks, ...]:
         LifecycleHooks(
             timers={BEAT: lambda: node.graph_ages.sample(node.runtime.monotonic(), node.graph.sequence)}
         ),
-        LifecycleHooks(timers={BEAT: lambda: node.callers.on_tick(node.runtime.monotonic())}),
+        LifecycleHooks(timers={BEAT: lambda: node.awaiting_hello.on_tick(node.runtime.monotonic())}),
         LifecycleHooks(timers={BEAT: node.traffic.on_beat}),
         LifecycleHooks(uptime.load, None, uptime.resume, {BEAT: uptime.on_beat, SLOW: uptime.on_tick}),
         LifecycleHooks(timers={SLOW: node.waits.on_tick}),

@@ -72,7 +72,7 @@ class MaintenanceSwitch:
         if self._connected and any(map(self._is_idle, self._connected)):
             self._journal.wake()
 
-    def turns_away(self, peer: NodeId) -> bool:
+    def refuses_peer(self, peer: NodeId) -> bool:
         """A channel peer may connect only to resolve its HTLCs, so that a node that is safe stays safe."""
         channels = [record.channel for record in self._channels.of_peer(peer)] if self.is_on else []
         return bool(channels) and not any(

@@ -224,7 +224,7 @@ def _closes(node: Backend) -> Iterator[Metric]:
     yield gauges(
         "lnnode_claims_blocks_left", "blocks until a peer can claim the first unswept output", (), left
     )
-    yield counter("lnnode_cheated", "breaches: revoked commitments that peers broadcast", sweeper.cheated)
+    yield counter("lnnode_cheated", "breaches: revoked commitments that peers broadcast", sweeper.breaches)
     losses: Rows = [(("forward",), node.books.totals.sum.lost_sat), (("close",), node.chain.watches.lost_sat)]
     yield counters("lnnode_lost_sat", "our funds that others claimed on-chain", ("where",), losses)
     yield gauge(

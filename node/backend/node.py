@@ -150,7 +150,7 @@ class Node:
         self.books = Accounting(runtime.now, journal)
         self.allowance = SpendingAllowance(runtime.now, journal, allowed.per_payment_sat, allowed.per_day_sat)
         self.segments = ForwardSegments(runtime, journal, self.store, self.books.totals)
-        self.once = IdempotencyKeys(runtime, journal, self.store)
+        self.idempotency = IdempotencyKeys(runtime, journal, self.store)
 
     def _build_channels(self, seed: bytes) -> None:
         policy = ChannelAcceptanceLimits(
@@ -161,7 +161,7 @@ class Node:
             self.journal, identity.channel_seed(seed), self._secret, policy, self.runtime.now
         )
         self.circuits = CircuitMap(self.journal)
-        self.past = RevocationLogPruner(self.journal)
+        self.revocation_pruner = RevocationLogPruner(self.journal)
 
     def _build_chain(self, seed: bytes, hints: ChainNotifications | None, *, is_new_seed: bool) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
@@ -233,7 +233,7 @@ class Node:
         self.bootstrap = PeerBootstrap(
             runtime, self.node_id, self.switchboard, channels, self.handshakes, lambda: self.config
         )
-        self.callers = LinksAwaitingHello()
+        self.awaiting_hello = LinksAwaitingHello()
         self.searches = RouteSearchQueue(runtime)
         ways = OnionMessagePaths(
             runtime,
@@ -286,11 +286,11 @@ class Node:
             lambda payment: with_usable_paths(payment, self._secret, self.messenger.ways),
             self.pathfinding.awaited_peers,
         )
-        self.learned = MissionControlStore(journal, self.pathfinding.liquidity, self.sending.history)
+        self.mission_control = MissionControlStore(journal, self.pathfinding.liquidity, self.sending.history)
         self.maintenance = MaintenanceSwitch(
             journal, channels, announcer, self.switchboard, self.htlcs, self.sending, self.openings
         )
-        self.intercepting = HtlcInterceptor(runtime, journal, self.htlcs, self.receiving)
+        self.interceptor = HtlcInterceptor(runtime, journal, self.htlcs, self.receiving)
 
     def _build_services(self, seed: bytes) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config
@@ -356,7 +356,7 @@ class Node:
             self.switchboard,
             self.openings,
             self.announcer,
-            self.past,
+            self.revocation_pruner,
             self.chain,
             self.wallets,
             self.offers,
@@ -373,7 +373,7 @@ class Node:
         )
         self.switchboard.sync_request = self.gossip.sync_request
         self.htlcs.set_handlers(payee=self.receiving, payer=self.sending, provider=self.lsp)
-        self.switchboard.turns_away = self.maintenance.turns_away
+        self.switchboard.refuses_peer = self.maintenance.refuses_peer
         self.switchboard.on_connected = self.uptime.connected
         self.switchboard.on_disconnected = self.uptime.disconnected
         self.receiving.set_handlers(bolt12=self.offers)

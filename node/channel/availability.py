@@ -15,18 +15,18 @@ class Availability(IntEnum):
     USABLE = 2  # it takes an HTLC now
 
 
-def is_away(channel: Channel) -> bool:
+def is_offline(channel: Channel) -> bool:
     """Whether it is open, and yet not usable."""
     return channel.phase is ChannelLifecycle.NORMAL and not channel.is_usable
 
 
-def availability(channel: Channel, away_s: float) -> Availability:
-    """`away_s`: for how long it `is_away`."""
+def availability(channel: Channel, offline_s: float) -> Availability:
+    """`offline_s`: for how long it `is_offline`."""
     if channel.is_usable:
         return Availability.BACK_SOON if channel.is_paused else Availability.USABLE
     if _has_disowned_splice(channel):
         return Availability.GONE
-    is_expected = is_away(channel) and channel.spent is None and away_s <= GONE_AFTER_S
+    is_expected = is_offline(channel) and channel.spent is None and offline_s <= GONE_AFTER_S
     return Availability.BACK_SOON if is_expected else Availability.GONE
 
 

@@ -137,7 +137,7 @@ class Frontend:
         self._proxy_listener: BoundListener | None = None
         self.listening = asyncio.Event()
         self._opening = asyncio.Lock()
-        self._away_until_s: float | None = None  # while sessions wait for a backend to adopt them
+        self._hold_until_s: float | None = None  # while sessions wait for a backend to adopt them
         self._early: dict[int, PeerConnection] = {}  # connected while there was no backend
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -243,10 +243,10 @@ class Frontend:
         """Hold the sessions, so that peers notice nothing if the next backend can adopt them."""
         log.warning("link_lost", sessions=len(self.connections), hold=hold)
         self.gossip.current = False
-        if self._away_until_s is None:
+        if self._hold_until_s is None:
             timeout_s = self._config.backend_away_timeout_s
             hold_s = min(self.limits.silent_hold_s, timeout_s) if silent else timeout_s
-            self._away_until_s = self.runtime.monotonic() + hold_s
+            self._hold_until_s = self.runtime.monotonic() + hold_s
         for connection in list(self.connections.values()):
             if not hold:
                 connection.close("backend lost")
@@ -259,18 +259,18 @@ class Frontend:
 
     def link_refused(self) -> None:
         """Over TLS our certificate may have been revoked, and then no backend will adopt the held sessions."""
-        if self._away_until_s is not None:
-            self._away_until_s = min(self._away_until_s, self.runtime.monotonic() + REFUSED_HOLD_S)
+        if self._hold_until_s is not None:
+            self._hold_until_s = min(self._hold_until_s, self.runtime.monotonic() + REFUSED_HOLD_S)
 
-    def _check_away(self, now_s: float) -> None:
+    def _check_held_sessions(self, now_s: float) -> None:
         """Close held sessions after a timeout. No peer can be served without a backend, and other frontends
         may have one.
         """
-        if self._away_until_s is None:
+        if self._hold_until_s is None:
             return
         if self.uplink.is_up and not any(c.suspended for c in self.connections.values()):
-            self._away_until_s = None
-        elif now_s > self._away_until_s:
+            self._hold_until_s = None
+        elif now_s > self._hold_until_s:
             self._end_held("backend lost")
             if not self.uplink.is_up:
                 self._close_port()
@@ -336,12 +336,12 @@ class Frontend:
         async with self._opening:
             if self._listener is None and self._wanted() and self._config.listen:
                 listener = await self.runtime.listen(
-                    self._config.listen, self._at_the_door, share_port=self._share_port
+                    self._config.listen, self._accept, share_port=self._share_port
                 )
                 proxied = None
                 if self._config.proxy_listen:
                     proxied = await self.runtime.listen(
-                        self._config.proxy_listen, self._at_the_proxy_door, share_port=self._share_port
+                        self._config.proxy_listen, self._accept_from_proxy, share_port=self._share_port
                     )
                 self._listener, self._proxy_listener = listener, proxied
                 if not self._wanted():  # the link was lost meanwhile
@@ -355,12 +355,12 @@ class Frontend:
         """Whether new peers may come in."""
         return self.gossip.current and self.draining is None and not self._outgoing.leaks
 
-    def _at_the_door(self) -> asyncio.Protocol:
+    def _accept(self) -> asyncio.Protocol:
         if self._config.proxy_on_listen:
             return ProxyHeaderProtocol(self, self._proxies, only_trusted=False)
         return PeerConnection(self)
 
-    def _at_the_proxy_door(self) -> asyncio.Protocol:
+    def _accept_from_proxy(self) -> asyncio.Protocol:
         return ProxyHeaderProtocol(self, self._proxies, only_trusted=True)
 
     def _close_port(self) -> None:
@@ -489,7 +489,7 @@ class Frontend:
                 if connection.starved:
                     self.answers.resume(connection)
             self._shed()
-            self._check_away(now_s)
+            self._check_held_sessions(now_s)
             self._let_go(now_s)
             self.gossip.on_tick()
             self.uplink.beat()

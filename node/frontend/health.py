@@ -73,8 +73,8 @@ def raised_alarms(frontend: Frontend) -> Iterator[Alarm]:
         text = "its certificate has expired by this host's clock"
         yield FrontendCertificateExpired(text, f"check the clock; if it is right, {rejoin}")
     if uplink.welcomed is None:
-        away = f"backend away, {frontend.held} sessions held"
-        text = f"the backend refuses: {uplink.rejected}; {away}" if uplink.rejected else away
+        held_text = f"backend away, {frontend.held} sessions held"
+        text = f"the backend refuses: {uplink.rejected}; {held_text}" if uplink.rejected else held_text
         yield BackendAway(text, "run `lnnode alarms` on a backend's host, and `lnnode doctor` here")
     if not frontend.gossip.current:
         yield GraphNotCurrent("the graph is not current", "wait until it is loaded", urgent=False)

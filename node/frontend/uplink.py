@@ -117,7 +117,7 @@ class BackendLink(asyncio.Protocol):
         self.capabilities: tuple[str, ...] = ()
         self.heard_s = 0.0
         self._beat_s = 0.0
-        self._turned_away = False  # this connection ended with LinkRejected
+        self._was_rejected = False  # this connection ended with LinkRejected
         self.welcomes = 0
         self._takes_onion_frames = False
 
@@ -144,7 +144,7 @@ class BackendLink(asyncio.Protocol):
         change meanwhile.
         """
         self._tls = tls
-        away: set[str] = set()
+        unreachable: set[str] = set()
         for attempt in count():
             address = addresses[attempt % len(addresses)]
             self._lost.clear()
@@ -153,11 +153,11 @@ class BackendLink(asyncio.Protocol):
                 async with asyncio.timeout(CONNECT_TIMEOUT_S):
                     await self._runtime.connect(address, lambda: self, tls=tls)
             except (OSError, TimeoutError) as error:
-                if address not in away:  # log it once, though it is retried
+                if address not in unreachable:  # log it once, though it is retried
                     log.warning("no_backend", address=address, error=str(error), again_s=pause_s)
-                away.add(address)
+                unreachable.add(address)
             else:
-                away.discard(address)
+                unreachable.discard(address)
                 await self._lost.wait()
             await asyncio.sleep(pause_s / len(addresses) * (0.5 + self._runtime.random.random()))
 
@@ -165,7 +165,7 @@ class BackendLink(asyncio.Protocol):
         # uvloop's transports are not asyncio's subclasses
         transport = cast(asyncio.Transport, transport)
         self._transport = transport
-        self._silent = self._turned_away = False
+        self._silent = self._was_rejected = False
         self.heard_s = self._beat_s = self._runtime.monotonic()
         hello = Hello(
             protocol_min=PROTOCOL_MIN,
@@ -181,7 +181,7 @@ class BackendLink(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
         self._acks.clear()
-        if self.welcomed is None and not self._turned_away and self._tls is not None:
+        if self.welcomed is None and not self._was_rejected and self._tls is not None:
             self._handler.link_refused()
         if self.welcomed is None and not self.rejected and not self._refused:
             # over TLS 1.3, this is also how a frontend learns that its certificate was rejected
@@ -326,7 +326,7 @@ class BackendLink(asyncio.Protocol):
         if isinstance(message, Welcome):
             self._welcome(message)
         elif isinstance(message, LinkRejected):
-            self.rejected, self._turned_away = message.reason, True
+            self.rejected, self._was_rejected = message.reason, True
             log.error("rejected", reason=message.reason)
             self.abort()
         elif not isinstance(message, Heartbeat):

@@ -13,8 +13,10 @@ STYLES = {"serving": "green", "syncing": "yellow", "draining": "yellow", "draine
 def frontends(view: ClusterInfo) -> ResponsiveTable:
     """One line each; a version that is not the backend's stands out."""
     here = sorted(view["frontends"], key=lambda each: str(each["id"]))
-    away = [(each["id"], Text("away", "yellow"), f"{each['held']} held") for each in view["away"]]
-    return ResponsiveTable(COLUMNS, [*(_row(each, view["backend"]["version"]) for each in here), *away])
+    absent_rows = [(each["id"], Text("away", "yellow"), f"{each['held']} held") for each in view["away"]]
+    return ResponsiveTable(
+        COLUMNS, [*(_row(each, view["backend"]["version"]) for each in here), *absent_rows]
+    )
 
 
 def _row(each: FrontendDetails, backend_version: str) -> tuple[str | Text, ...]:

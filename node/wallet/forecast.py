@@ -293,7 +293,7 @@ class _ForecastSimulation:
 
     def _request(self, close: ForecastClose) -> None:
         """Rebuild the commitment's CPFP request, whenever its HTLCs or their deadlines change."""
-        dues = (due for _, due in self._known(close))
+        forecast_htlcs = (due for _, due in self._known(close))
         has_own_output = close.is_zero_fee and not close.is_ours and close.balance_sat > 0
         own_output = CandidateUtxo((close.channel_id, -2), close.balance_sat, CHANGE_SCRIPT)
         commitment = self._unconfirmed[close.channel_id] = CommitmentFeeRequest(
@@ -304,7 +304,9 @@ class _ForecastSimulation:
             is_ours=close.is_ours,
             balance_sat=close.balance_sat + close.offered_sat,
             stakes=tuple(
-                HtlcAtStake(h.sat, h.deadline_height, bool(h.locktime)) for h in dues if h.deadline_height
+                HtlcAtStake(h.sat, h.deadline_height, bool(h.locktime))
+                for h in forecast_htlcs
+                if h.deadline_height
             ),
             is_truc=close.is_zero_fee,
             anchor_sat=0 if close.is_zero_fee else ANCHOR_SAT,

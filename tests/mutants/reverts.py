@@ -57,7 +57,7 @@ REVERTS = (
     Bug(
         "the sweeper takes its own bid for a rival's",
         "backend/chain/sweep/sweep_txs.py",
-        "is_rival = not self.is_ours(outpoint, due.spender)",
+        "is_rival = not self.is_ours(outpoint, sweepable.spender)",
         "is_rival = True",
         also=(
             Edit("backend/chain/sweep/sweep_txs.py", "needed = max(least, ", "needed = max(least * 2, "),

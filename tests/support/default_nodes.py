@@ -45,8 +45,8 @@ class Network(Town):
     def let_time_pass_for(self, name, seconds):
         """Make the absences that a node has noted older, without running the world for so long."""
         for record in self[name].backend.channels.by_id.values():
-            if record.away_since_s is not None:
-                record.away_since_s -= seconds
+            if record.offline_since_s is not None:
+                record.offline_since_s -= seconds
 
 
 def public(opener, peer, sat=1_000_000, **options):

@@ -16,7 +16,7 @@ class Listener:
 
     async def __aenter__(self) -> Self:
         self.reading = asyncio.ensure_future(self._read())
-        await self.road.bench.until(lambda: self.road.bench.backend.intercepting.has_listener)
+        await self.road.bench.until(lambda: self.road.bench.backend.interceptor.has_listener)
         return self
 
     async def __aexit__(self, *_) -> None:

@@ -27,7 +27,7 @@ def shorten_deadlines(monkeypatch):
     monkeypatch.setattr(leases, "MIN_WRITE_TIMEOUT_S", 0.5)
     monkeypatch.setattr(leases, "RELEASE_TIMEOUT_S", 0.5)
     monkeypatch.setattr(leadership, "MAX_WAIT_S", 0.1)
-    monkeypatch.setattr(leadership, "TURNED_AWAY_S", 0.3)
+    monkeypatch.setattr(leadership, "REJECTED_FOR_S", 0.3)
     monkeypatch.setattr(connections, "LOCK_TIMEOUT_MS", 200)
 
 

@@ -120,10 +120,10 @@ def kill_command(
 @demo_app.command("cheat")
 def cheat_command() -> None:
     """Make a peer of the running demo broadcast a revoked commitment (a breach)."""
-    theft = _command({"cheat": True})
+    breach = _command({"cheat": True})
     typer.echo(
-        f"{theft['thief']} claims {theft['claimed_sat']:,} sat with a revoked commitment; "
-        f"{theft['stake_sat']:,} sat was its real balance"
+        f"{breach['thief']} claims {breach['claimed_sat']:,} sat with a revoked commitment; "
+        f"{breach['stake_sat']:,} sat was its real balance"
     )
 
 

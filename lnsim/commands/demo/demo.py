@@ -70,7 +70,7 @@ class DemoRun(ScenarioRun):
         self._options = options
         self._watch = DemoMonitor(stage)
         self._tor = None if stage.onion is None else DemoTor(stage.onion, stage.frontends, self._tell)
-        self._thieves = BreachDemo(stage, self._watch.now_s, self._tell)
+        self._breaches = BreachDemo(stage, self._watch.now_s, self._tell)
         self._splices = SpliceDemo(stage, self._tell)
         self._stop = asyncio.Event()
         self._pressed = WorkloadTasks()  # what keys have begun
@@ -113,14 +113,14 @@ class DemoRun(ScenarioRun):
         kills = [asyncio.create_task(self._kill_later(number)) for number in self._missed]
         try:
             await _first_of(
-                super()._play(context), self._stop.wait(), self._refill(), self._thieves.remember()
+                super()._play(context), self._stop.wait(), self._refill(), self._breaches.remember()
             )
         finally:
             for task in kills:
                 task.cancel()
         self._lasted_s, self.phase = self.now_s, "settling"
         await self._pressed.drain(2 * CALM_S)
-        await self._thieves.finish()
+        await self._breaches.finish()
         await self._splices.finish()
         if self._tor is not None:
             await self._tor.finish()
@@ -178,10 +178,10 @@ class DemoRun(ScenarioRun):
                 await self.stage.sample()
             if self._tor is not None:
                 await self._tor.look()
-            is_theft = self._thieves.theft is not None
+            is_breach = self._breaches.breach is not None
             if self.context is not None:  # a theft mines its own blocks, at a pace that a person can follow
-                self.context.block_stalls = int(is_theft)
-            await self._watch.look(LOOK_S, tells_blocks=self.phase == "running" and not is_theft)
+                self.context.block_stalls = int(is_breach)
+            await self._watch.look(LOOK_S, tells_blocks=self.phase == "running" and not is_breach)
         await asyncio.Event().wait()
 
     def scene(self) -> ViewSnapshot:
@@ -197,7 +197,7 @@ class DemoRun(ScenarioRun):
             peer_address=f"{stage.hub_id}@{stage.hub_address}" if stage.hub_id else "",
             chain_url=stage.cluster.endpoint.get("rpc_url", ""),
             page_url="" if stage.cluster.page is None else stage.cluster.page.url,
-            theft=self._thieves.theft,
+            breach=self._breaches.breach,
         )
 
     def _tell(self, kind: str, text: str) -> None:
@@ -233,7 +233,7 @@ class DemoRun(ScenarioRun):
         was_paused, context.is_paused = context.is_paused, True
         try:
             await context.background.wait(CALM_S)
-            return await self._thieves.begin(context.ledger)
+            return await self._breaches.begin(context.ledger)
         finally:
             context.is_paused = was_paused and context.is_paused
 
@@ -283,8 +283,12 @@ class DemoRun(ScenarioRun):
             if "kill" in command:
                 return {"killed": await self._kill(str(command["kill"]))}
             if "cheat" in command:
-                theft = await self._cheat()
-                return {"thief": theft.thief, "claimed_sat": theft.claimed_sat, "stake_sat": theft.stake_sat}
+                breach = await self._cheat()
+                return {
+                    "thief": breach.breacher,
+                    "claimed_sat": breach.claimed_sat,
+                    "stake_sat": breach.stake_sat,
+                }
             if "splice" in command:
                 return await self._splice()
             if "fund" in command:

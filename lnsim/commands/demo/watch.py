@@ -60,7 +60,7 @@ class DemoMonitor:
         self._has_leaves = bool(leaves(topology))
         self._held: dict[str, str] = {}  # the frontend of each session, by node id
         self._channels: dict[str, ChannelInfo] = {}  # by node id of the peer
-        self._away: dict[str, float] = {}  # peers that lost their session, and when
+        self._offline_since_s: dict[str, float] = {}  # peers that lost their session, and when
         self._failures: Counter[str] = Counter()  # since the last look, by reason
         self._pulses: deque[PaymentAnimation] = deque()
         self._height = 0
@@ -116,7 +116,7 @@ class DemoMonitor:
         for reason, count in failures.most_common():  # in one line: a killed frontend causes many
             self._notes.append(EventLine(self.now_s(), "bad", reason, failed=count))
         for turn in range(QUICK_LOOKS):
-            if self._stage.groups and (self._away or not turn):
+            if self._stage.groups and (self._offline_since_s or not turn):
                 with contextlib.suppress(CallFailed):  # the backend is down; processes and notes say so
                     await self._ask(is_quick=turn > 0, tells_blocks=tells_blocks)
             await asyncio.sleep(for_s / QUICK_LOOKS)
@@ -161,9 +161,12 @@ class DemoMonitor:
                 usable=frontend is not None and channel is not None and channel["usable"],
             )
             if frontend is None and old.frontend is not None and node_id in own and channel:
-                self._away[name] = self.now_s()
-            elif frontend is not None and name in self._away:
-                self.say("good", f"{name} back via {frontend}, {self.now_s() - self._away.pop(name):.1f} s")
+                self._offline_since_s[name] = self.now_s()
+            elif frontend is not None and name in self._offline_since_s:
+                self.say(
+                    "good",
+                    f"{name} back via {frontend}, {self.now_s() - self._offline_since_s.pop(name):.1f} s",
+                )
 
 
 class DemoTor:
@@ -179,7 +182,7 @@ class DemoTor:
         self._disturbing: asyncio.Task[None] | None = None
 
     async def look(self) -> None:
-        if self._site.tors.up and not self._is_away:
+        if self._site.tors.up and not self._is_offline:
             self._bootstrapped = self._site.tors.bootstrapped()
             with contextlib.suppress(ProcessFailed):
                 self._streams = await self._site.tors.streams()
@@ -188,7 +191,7 @@ class DemoTor:
         picture, address = self._site.picture, self._site.address
         return TorState(
             health=ProcessHealth.DOWN
-            if self._is_away
+            if self._is_offline
             else ProcessHealth.UP
             if address
             else ProcessHealth.STARTING,
@@ -225,12 +228,12 @@ class DemoTor:
             await asyncio.wait([self._disturbing])
 
     @property
-    def _is_away(self) -> bool:
+    def _is_offline(self) -> bool:
         """Its tor is down, or has not published yet."""
         return self._disturbing is not None and not self._disturbing.done()
 
     def _disturb(self, work: Callable[[], Coroutine[Any, Any, None]], text: str) -> bool:
-        if self._is_away or not self._site.address:
+        if self._is_offline or not self._site.address:
             return False
         self._restarts += 1
         self._bootstrapped = self._streams = 0

@@ -138,8 +138,8 @@ def expected(progress: ScenarioProgress, width: int) -> list[Text]:
 def channels(scene: ViewSnapshot, width: int, height: int) -> list[Text]:
     """Who holds how much of each channel: the hub from the left, the peer from the right."""
     rows = [
-        _stolen(scene.theft, scene.now_s, width)
-        if scene.theft is not None and scene.theft.thief == peer.name and not peer.usable
+        _stolen(scene.breach, scene.now_s, width)
+        if scene.breach is not None and scene.breach.breacher == peer.name and not peer.usable
         else _channel(peer, index, width)
         for index, peer in enumerate(scene.peers)
     ]
@@ -166,16 +166,16 @@ def _channel(peer: PeerState, index: int, width: int) -> Text:
     return line.append(f" {_sat(peer.peer_msat):<6}", style.peer(index) if peer.usable else style.DIM)
 
 
-def _stolen(theft: BreachState, now_s: float, width: int) -> Text:
+def _stolen(breach: BreachState, now_s: float, width: int) -> Text:
     """A breach's row: the amount claimed by the revoked commitment, and then the penalty's progress."""
-    name = Text(f"{theft.thief:<8}", style.BAD)
+    name = Text(f"{breach.breacher:<8}", style.BAD)
     size = max(6, width - 26)
-    if theft.seized_s is None:
-        share = theft.claimed_sat / max(theft.capacity_sat, 1)
+    if breach.seized_s is None:
+        share = breach.claimed_sat / max(breach.capacity_sat, 1)
         line = Text.assemble(name, ("cheats ", style.BAD), bar(1 - share, size, style.FRAME, style.BAD))
-        return line.append(f" {_sat(theft.claimed_sat * MSAT_PER_SAT)}", style.BAD)
-    taken = bar((now_s - theft.seized_s) / SEIZE_S, size, style.GOOD, style.BAD)
-    line = Text.assemble(name, (f"{_sat(theft.seized_sat * MSAT_PER_SAT):>6} ", style.GOOD), taken)
+        return line.append(f" {_sat(breach.claimed_sat * MSAT_PER_SAT)}", style.BAD)
+    taken = bar((now_s - breach.seized_s) / SEIZE_S, size, style.GOOD, style.BAD)
+    line = Text.assemble(name, (f"{_sat(breach.seized_sat * MSAT_PER_SAT):>6} ", style.GOOD), taken)
     return line.append(" punished", style.GOOD)
 
 

@@ -71,7 +71,7 @@ class PaymentAnimation(Struct, frozen=True):
 class BreachState(Struct, frozen=True, kw_only=True):
     """A peer that published a revoked commitment, and the penalty that the node took."""
 
-    thief: str
+    breacher: str
     began_s: float
     claimed_sat: int  # by the old state
     stake_sat: int  # what it had in the channel
@@ -139,7 +139,7 @@ class ViewSnapshot(Struct, frozen=True, kw_only=True):
     peer_address: str = ""  # NODE_ID@HOST:PORT for a peer of one's own
     chain_url: str = ""
     tor: TorState | None = None
-    theft: BreachState | None = None
+    breach: BreachState | None = None
     progress: ScenarioProgress | None = None  # None: a demo
     page_url: str = ""  # of the node's web page
 

@@ -119,8 +119,8 @@ def topology(scene: ViewSnapshot, width: int, height: int) -> Iterator[Text]:
     )
     for pulse in scene.pulses:
         _draw_pulse(canvas, scene, lines, pulse)
-    if scene.theft is not None:
-        _draw_theft(canvas, scene, scene.theft, places)
+    if scene.breach is not None:
+        _draw_breach(canvas, scene, scene.breach, places)
     _draw_nodes(canvas, scene, places)
     return canvas.lines()
 
@@ -219,18 +219,18 @@ def _comet(canvas: TerminalCanvas, road: list[Point], head: int, tail: Style, st
         canvas.text(int(x), int(y), "●", strong)
 
 
-def _draw_theft(
-    canvas: TerminalCanvas, scene: ViewSnapshot, theft: BreachState, places: DiagramLayout
+def _draw_breach(
+    canvas: TerminalCanvas, scene: ViewSnapshot, breach: BreachState, places: DiagramLayout
 ) -> None:
     """Draw the breach from the peer straight to the chain, and then the penalty from the chain to the backend."""
     chain = (places.chain_x + CHAIN_WIDTH / 2, places.middle + 0.4)
-    thief = (places.peer_edge - 0.5, places.peers[theft.thief] + 0.4)
-    if theft.seized_s is None:
-        road, since_s, colour = s_curve(thief, chain), theft.began_s, style.BAD
+    breacher = (places.peer_edge - 0.5, places.peers[breach.breacher] + 0.4)
+    if breach.seized_s is None:
+        road, since_s, colour = s_curve(breacher, chain), breach.began_s, style.BAD
         canvas.curve(road, colour)
     else:
         road = s_curve(chain, (places.backend_x + BACKEND_WIDTH, places.middle + 0.4))
-        since_s, colour = theft.seized_s, style.GOOD
+        since_s, colour = breach.seized_s, style.GOOD
     turn = (scene.now_s - since_s) % PULSE_S / PULSE_S
     _comet(canvas, road, int(turn * (len(road) + TAIL)), colour, colour)
 
@@ -246,7 +246,7 @@ def _draw_nodes(canvas: TerminalCanvas, scene: ViewSnapshot, places: DiagramLayo
     for index, peer in enumerate(scene.peers):
         connected = peer.frontend is not None
         colour = style.peer(index) if connected else style.DIM
-        if scene.theft is not None and scene.theft.thief == peer.name:
+        if scene.breach is not None and scene.breach.breacher == peer.name:
             colour = style.BAD
         label = f"{peer.name:>{places.peer_edge - 4}} {'◉' if connected else '○'}"
         canvas.text(1, places.peers[peer.name], label, colour)

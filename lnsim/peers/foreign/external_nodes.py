@@ -122,14 +122,14 @@ async def start_node(driver: NodeDriver, hub: NodeUnderTest, *, restart: bool = 
     return child
 
 
-async def fund_wallets(hub: NodeUnderTest, purses: Mapping[NodeDriver, tuple[int, int]]) -> None:
+async def fund_wallets(hub: NodeUnderTest, utxos_by_node: Mapping[NodeDriver, tuple[int, int]]) -> None:
     """Give each node this many UTXOs of this size, and wait until it sees them. Raises CallFailed."""
     outputs = []
-    for driver, (count, sat) in purses.items():
+    for driver, (count, sat) in utxos_by_node.items():
         outputs += [(await driver.new_address(), in_coins(sat)) for _ in range(count)]
     await hub.give(outputs)
     height = await hub.chain.call("getblockcount")
-    await all_of(*(_has_coins(driver, height, count * sat) for driver, (count, sat) in purses.items()))
+    await all_of(*(_has_coins(driver, height, count * sat) for driver, (count, sat) in utxos_by_node.items()))
 
 
 async def _has_coins(driver: NodeDriver, height: int, sat: int) -> None:

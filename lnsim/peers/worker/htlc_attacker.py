@@ -87,11 +87,11 @@ class HtlcAttacker:
         """Attack until every HTLC is spent. Returns how often another claim was replaced or kept out."""
         moves, seen_height = 0, self._height
         while self._may_come() or self._height < seen_height + SETTLED_BLOCKS:
-            if prizes := list(self._prizes()) or await self._left():
-                self._known = prizes
+            if contested_outputs := list(self._contested_outputs()) or await self._left():
+                self._known = contested_outputs
                 # a block intervened, or the fee is too high by now: the next poll decides
                 with suppress(Refused):
-                    moves += await self._look(prizes)
+                    moves += await self._look(contested_outputs)
                 seen_height = self._height  # blocks may have come meanwhile
             await asyncio.sleep(LOOK_S)
         return moves
@@ -110,7 +110,7 @@ class HtlcAttacker:
             for htlc in channel.received.values()
         )
 
-    def _prizes(self) -> Iterator[ContestedOutput]:
+    def _contested_outputs(self) -> Iterator[ContestedOutput]:
         for record in self._backend.channels.by_id.values():
             ours = {
                 key: replace(htlc, resolution=FulfillResolution(self._preimages[htlc.payment_hash]))
@@ -128,75 +128,83 @@ class HtlcAttacker:
 
         The node forgets a channel once it has nothing to claim.
         """
-        outpoints = [prize.claim.outpoint for prize in self._known]
+        outpoints = [contested.claim.outpoint for contested in self._known]
         try:
             there = [await self._client.txout(*outpoint, with_mempool=False) for outpoint in outpoints]
         except Refused:
             return self._known
-        return [prize for prize, output in zip(self._known, there, strict=True) if output is not None]
+        return [contested for contested, output in zip(self._known, there, strict=True) if output is not None]
 
-    async def _look(self, prizes: Sequence[ContestedOutput]) -> int:
+    async def _look(self, contested_outputs: Sequence[ContestedOutput]) -> int:
         """React to the mempool, and return the number of moves made. Raises Refused."""
-        spenders = await self._client.mempool_spenders([prize.claim.outpoint for prize in prizes])
+        spenders = await self._client.mempool_spenders(
+            [contested.claim.outpoint for contested in contested_outputs]
+        )
         others = any(each is not None and each not in {*self._pins, self._last} for each in spenders)
-        expiry_height = min(prize.expiry_height for prize in prizes)
+        expiry_height = min(contested.expiry_height for contested in contested_outputs)
         is_over = self._height >= expiry_height + GRIP_BLOCKS
-        if any(prize.claim.pays and not prize.channel.form.needs_fee_input for prize in prizes):
-            return await self._take_as_signed(prizes) if self._height >= expiry_height - 1 else 0
+        if any(
+            contested.claim.pays and not contested.channel.form.needs_fee_input
+            for contested in contested_outputs
+        ):
+            return await self._take_as_signed(contested_outputs) if self._height >= expiry_height - 1 else 0
         if is_over or self._way == "late":
             if set(spenders) == {self._last} or not (others or is_over):
                 return 0  # a preimage that appears before the timeouts only helps the victim
-            self._last = await self._take(prizes)
+            self._last = await self._take(contested_outputs)
         elif others:
-            await self._cycle(prizes)
+            await self._cycle(contested_outputs)
         elif self._way != "cycle" and self._height >= expiry_height - 1 and None in spenders:
-            await self._pin(prizes)
+            await self._pin(contested_outputs)
         else:
             return 0
         return 1
 
-    async def _take(self, prizes: Sequence[ContestedOutput]) -> bytes:
+    async def _take(self, contested_outputs: Sequence[ContestedOutput]) -> bytes:
         """Claim all outputs in one transaction, which replaces any conflicting spend by RBF."""
         coin = await self._coin()
-        return await self._send(lambda fee_sat: self._claim(prizes, coin, fee_sat))
+        return await self._send(lambda fee_sat: self._claim(contested_outputs, coin, fee_sat))
 
-    async def _take_as_signed(self, prizes: Sequence[ContestedOutput]) -> int:
+    async def _take_as_signed(self, contested_outputs: Sequence[ContestedOutput]) -> int:
         """Without anchors, HTLC transactions are broadcast as presigned: they cannot be fee-bumped or batched."""
-        for prize in prizes:
-            claim = prize.claim
+        for contested in contested_outputs:
+            claim = contested.claim
             spent = TxIn(claim.txid, claim.output_index, claim.sequence)
             bare = Transaction(VERSION, (spent,), (claim.pays,) if claim.pays else (), claim.locktime)
-            tx = signed(prize.channel, prize.keys, claim, bare.serialize(), 0)
+            tx = signed(contested.channel, contested.keys, claim, bare.serialize(), 0)
             if txid_of(tx) not in self._pins:
                 self._pins.add(txid_of(tx))
                 await self._client.send_raw_transaction(tx)
         return 0
 
-    async def _cycle(self, prizes: Sequence[ContestedOutput]) -> None:
+    async def _cycle(self, contested_outputs: Sequence[ContestedOutput]) -> None:
         """Replacement cycling: replace the victim's claims with ours, then ours with a spend of no HTLC."""
         coin = await self._coin()
-        await self._send(lambda fee_sat: self._claim(prizes, coin, fee_sat))
+        await self._send(lambda fee_sat: self._claim(contested_outputs, coin, fee_sat))
         fee_sat = self._fee_sat
         await self._send(lambda fee_sat: self._spend(coin.outpoint, coin.output, fee_sat, 0))
         self._fee_sat = fee_sat  # of the claim: the next one has others in its way
 
-    async def _pin(self, prizes: Sequence[ContestedOutput]) -> None:
+    async def _pin(self, contested_outputs: Sequence[ContestedOutput]) -> None:
         """Pin with a large transaction or many descendants: too costly to replace, at a feerate too low to mine."""
-        coin, value_sat = await self._coin(), sum(prize.claim.sat for prize in prizes)
-        least_sat = (len(prizes) * CLAIM_WEIGHT + COIN_WEIGHT) * PIN_FEERATE_PER_KW // 1_000
+        coin, value_sat = await self._coin(), sum(contested.claim.sat for contested in contested_outputs)
+        least_sat = (len(contested_outputs) * CLAIM_WEIGHT + COIN_WEIGHT) * PIN_FEERATE_PER_KW // 1_000
         fee_sat = max(least_sat, int(value_sat * PIN_SHARE))
-        is_truc = any(prize.claim.version == TRUC_VERSION for prize in prizes)  # one small child at most
+        is_truc = any(
+            contested.claim.version == TRUC_VERSION for contested in contested_outputs
+        )  # one small child at most
         is_alone = self._way == "pin" or is_truc
         filling = _filling(fee_sat - least_sat) if is_alone else 0
         if is_truc:
             filling = min(
-                filling, (MAX_TRUC_WEIGHT - len(prizes) * CLAIM_WEIGHT - 2 * COIN_WEIGHT) // OUTPUT_WEIGHT
+                filling,
+                (MAX_TRUC_WEIGHT - len(contested_outputs) * CLAIM_WEIGHT - 2 * COIN_WEIGHT) // OUTPUT_WEIGHT,
             )
             fee_sat = least_sat + filling * OUTPUT_WEIGHT * PIN_FEERATE_PER_KW // 1_000
-        tx = await self._claim(prizes, coin, fee_sat if is_alone else least_sat, filling)
+        tx = await self._claim(contested_outputs, coin, fee_sat if is_alone else least_sat, filling)
         self._pins.add(await self._client.send_raw_transaction(tx))
         self._fee_sat = fee_sat + 2 * least_sat  # to replace it in the end
-        outpoint, left = (txid_of(tx), len(prizes)), parse(tx).outputs[len(prizes)]
+        outpoint, left = (txid_of(tx), len(contested_outputs)), parse(tx).outputs[len(contested_outputs)]
         for _ in range(0 if is_alone else FAMILY):
             share_sat = max(fee_sat // FAMILY, COIN_WEIGHT * PIN_FEERATE_PER_KW // 1_000)
             filling = _filling(share_sat - COIN_WEIGHT * PIN_FEERATE_PER_KW // 1_000)
@@ -207,11 +215,11 @@ class HtlcAttacker:
     # transactions
 
     async def _claim(
-        self, prizes: Sequence[ContestedOutput], coin: WalletCoin, fee_sat: int, filling: int = 0
+        self, contested_outputs: Sequence[ContestedOutput], coin: WalletCoin, fee_sat: int, filling: int = 0
     ) -> bytes:
         """Build the claim. The peer signed each input with SIGHASH_SINGLE|ANYONECANPAY (BOLT 3, anchors)."""
         script = await self._wallet_script()
-        spent = [prize.claim for prize in prizes]
+        spent = [contested.claim for contested in contested_outputs]
         inputs = [TxIn(claim.txid, claim.output_index, claim.sequence) for claim in spent]
         outputs = [claim.pays or TxOut(claim.sat, script) for claim in spent]
         tx = Transaction(
@@ -222,8 +230,8 @@ class HtlcAttacker:
         ).serialize()
         previous = {claim.outpoint: UnspentOutput(claim.sat, p2wsh(claim.script), 1) for claim in spent}
         tx = await wallet_of(self._client).sign(tx, previous)
-        for index, prize in enumerate(prizes):
-            tx = signed(prize.channel, prize.keys, prize.claim, tx, index)
+        for index, contested in enumerate(contested_outputs):
+            tx = signed(contested.channel, contested.keys, contested.claim, tx, index)
         return tx
 
     async def _spend(

@@ -56,14 +56,14 @@ class Rooms(NamedTuple):
 
 def within_policies(channels: Channels, opened: Mapping[tuple[str, str], ChannelEnd]) -> Channels:
     """The liquidity, without the directions whose policy rejects these payments."""
-    barred = {key for key, end in opened.items() if turns_away(end.policy)}
+    barred = {key for key, end in opened.items() if refuses_peer(end.policy)}
     return {
         name: [each | {"spendable_msat": 0} if (name, each["channel_id"]) in barred else each for each in own]
         for name, own in channels.items()
     }
 
 
-def turns_away(policy: Mapping[str, int]) -> bool:
+def refuses_peer(policy: Mapping[str, int]) -> bool:
     fee_msat = policy.get("base_msat", 0) + AMOUNT_MSAT * policy.get("ppm", 0) // 1_000_000
     return (
         bool(policy.get("disabled"))

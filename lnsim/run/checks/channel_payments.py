@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from lnsim.process.api_client import calls
-from lnsim.run.checks.afterwards import AMOUNT_MSAT, PATIENCE_S, SPARE, pay, turns_away
+from lnsim.run.checks.afterwards import AMOUNT_MSAT, PATIENCE_S, SPARE, pay, refuses_peer
 from lnsim.run.checks.invariants import USUAL_FEERATE_PER_KW
 from lnsim.run.checks.ledger import ExpectedBalances
 from lnsim.run.checks.liveness import NAMED_BY
@@ -51,7 +51,7 @@ async def dead_channels(
         for details in await hub.channeldetails(channel_id=channel["channel_id"])
         for direction in funded_directions(details, ledger.names[channel["node_id"]])
         if direction.payer == HUB or direction.payer in simulated
-        if not ((end := opened.get((direction.payer, direction.channel_id))) and turns_away(end.policy))
+        if not ((end := opened.get((direction.payer, direction.channel_id))) and refuses_peer(end.policy))
     ]
     failures = await _unpaid(ledger, directions)
     alarms = " ".join(alarm["text"] for alarm in await hub.alarms()) if failures else ""

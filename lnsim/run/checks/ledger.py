@@ -62,7 +62,7 @@ class ExpectedBalances:
         self.closed: set[str] = set()  # and of those that it closed,
         self.forced: dict[str, str] = {}  # the force-closed ones: the peer, by channel id
         self.stakes_msat: Counter[str] = Counter()  # of breaching peers: their balances at the breach
-        self._thefts: dict[str, tuple[str, int, Collection[str]]] = {}
+        self._breaches: dict[str, tuple[str, int, Collection[str]]] = {}
         self.returnable_msat: Counter[str] = Counter()  # by payer: parts that may have come back, see below
         self.repeated_msat: Counter[str] = Counter()  # by payee: what may have come again, see below
         self.contested: dict[str, str] = {}  # the attacker of each contested payment, by its hash
@@ -197,12 +197,12 @@ class ExpectedBalances:
         """Record a breach with this commitment. `unsettled`: the hashes of the channel's HTLCs to the cheater."""
         self.force_closed(cheater, channel_id)
         self.stakes_msat[cheater] += stake_msat
-        self._thefts[txid] = cheater, stake_msat, unsettled
+        self._breaches[txid] = cheater, stake_msat, unsettled
 
     def drop_unconfirmed_breaches(self, mined: AbstractSet[str]) -> None:
         """Forget the breaches whose revoked commitment never confirmed, because a newer one did."""
-        for txid in sorted(self._thefts.keys() - mined):
-            cheater, stake_msat, _ = self._thefts.pop(txid)
+        for txid in sorted(self._breaches.keys() - mined):
+            cheater, stake_msat, _ = self._breaches.pop(txid)
             self.stakes_msat[cheater] -= stake_msat
         self.stakes_msat += Counter()  # without those that have nothing at stake
 
@@ -263,7 +263,7 @@ class ExpectedBalances:
     async def _arrived_msat(self, payment_hash: str, payee: str, taken: Collection[SpentHtlcOutput]) -> int:
         """The amount that the payee received. For HTLCs in a closed channel, the chain decides."""
         on_chain_msat = self._on_chain_msat(payment_hash, payee, taken, with_preimage=True)
-        if any(payee == cheater and payment_hash in hashes for cheater, _, hashes in self._thefts.values()):
+        if any(payee == cheater and payment_hash in hashes for cheater, _, hashes in self._breaches.values()):
             return on_chain_msat  # its invoice may say paid, but the penalty took the HTLC
         try:
             received = await calls(self.nodes[payee]).received(payment_hash=payment_hash)

@@ -36,12 +36,12 @@ class BreachWhileDownRunner(WorkloadRunner[wl.BreachWhileDown]):
         with host.backends_down():
             self._mark("every backend is down")
             try:
-                theft = await cheater.call("cheat")
+                breach = await cheater.call("cheat")
             except CallFailed:
                 self._recorder.count("closes.nothing_to_steal")
                 return
             self._ledger.cheated(
-                cheater.name, theft["channel_id"], theft["stake_msat"], theft["txid"], theft["unsettled"]
+                cheater.name, breach["channel_id"], breach["stake_msat"], breach["txid"], breach["unsettled"]
             )
             self._mark(f"{cheater.name} publishes a revoked commitment")
             self._recorder.count("closes.cheated")
@@ -51,7 +51,7 @@ class BreachWhileDownRunner(WorkloadRunner[wl.BreachWhileDown]):
             if host.wallet_sat() > before_sat:
                 self._recorder.count("closes.punished_by_tower")
             else:
-                violations.append(f"{wl.HUB}: nothing of {theft['txid']} has reached its wallet")
+                violations.append(f"{wl.HUB}: nothing of {breach['txid']} has reached its wallet")
             await self._note_closes_for_htlcs([peer for peer in peers if peer is not cheater])
 
     async def _note_closes_for_htlcs(self, peers: Sequence[PeerNode]) -> None:

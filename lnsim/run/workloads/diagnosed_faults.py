@@ -43,9 +43,11 @@ class HostFaultRunner(RepeatingRunner[wl.HostFault]):
     async def _injected(self) -> AsyncIterator[None]:
         match spec := self._spec:
             case wl.DatabaseAway() if not spec.freezes:
-                await self._stage.set_database_away(is_away=True, leader_alone=spec.leader_alone)
+                await self._stage.set_database_unreachable(
+                    is_unreachable=True, leader_alone=spec.leader_alone
+                )
                 yield
-                await self._stage.set_database_away(is_away=False)
+                await self._stage.set_database_unreachable(is_unreachable=False)
                 return
             case wl.DatabaseAway():
                 fault = host_of(self._stage).database_frozen()

@@ -118,11 +118,11 @@ class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
         async def stolen() -> bool:
             for node in self._draw.sample(self._peers, len(self._peers)):
                 try:
-                    theft = await node.call("cheat")
+                    breach = await node.call("cheat")
                 except CallFailed:
                     continue
                 self._ledger.cheated(
-                    node.name, theft["channel_id"], theft["stake_msat"], theft["txid"], theft["unsettled"]
+                    node.name, breach["channel_id"], breach["stake_msat"], breach["txid"], breach["unsettled"]
                 )
                 self._mark(f"{node.name} publishes a revoked commitment")
                 return True

@@ -77,10 +77,10 @@ class PostgresServer:
         self._server.stop_signal = signal.SIGQUIT
         await supervisor.supervise(self._server)
 
-    async def set_away(self, *, is_away: bool) -> None:
+    async def set_unreachable(self, *, is_unreachable: bool) -> None:
         """Raises ProcessFailed where it does not come back."""
         async with self._changing:
-            if is_away:
+            if is_unreachable:
                 await self._server.stop()
             elif not self._server.is_up:
                 self._server.stopping = False

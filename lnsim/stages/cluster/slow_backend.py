@@ -15,7 +15,7 @@ from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig
 
 ARGV = (sys.executable, "-m", "lnsim.stages.cluster.slow_backend")
-DELAY_FILE, AWAY_FILE = "commit_delay_s", "away"
+DELAY_FILE, UNREACHABLE_FILE = "commit_delay_s", "away"
 
 
 class SlowStore(SqliteStore):
@@ -23,13 +23,13 @@ class SlowStore(SqliteStore):
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory / DATABASE)
-        self._delay_file, self._away_file = directory / DELAY_FILE, directory / AWAY_FILE
+        self._delay_file, self._unreachable_file = directory / DELAY_FILE, directory / UNREACHABLE_FILE
         self._outage = DatabaseOutage()
 
     def commit(self, statements: Statements) -> None:
         if delay_s := read_delay(self._delay_file):
             time.sleep(delay_s)
-        with self._outage.around(is_away=self._away_file.exists()):
+        with self._outage.around(is_unreachable=self._unreachable_file.exists()):
             super().commit(statements)
 
 
@@ -47,11 +47,11 @@ def write_delay(directory: Path, delay_s: float) -> None:
     new.replace(directory / DELAY_FILE)
 
 
-def write_away(directory: Path, *, is_away: bool) -> None:
-    if is_away:
-        (directory / AWAY_FILE).touch()
+def write_unreachable(directory: Path, *, is_unreachable: bool) -> None:
+    if is_unreachable:
+        (directory / UNREACHABLE_FILE).touch()
     else:
-        (directory / AWAY_FILE).unlink(missing_ok=True)
+        (directory / UNREACHABLE_FILE).unlink(missing_ok=True)
 
 
 def _open(config: BackendConfig) -> Store:

@@ -45,7 +45,7 @@ from lnsim.stages.cluster import link_proxy
 from lnsim.stages.cluster.cpu_limits import CpuLimits
 from lnsim.stages.cluster.postgres import PostgresServer
 from lnsim.stages.cluster.slow_backend import ARGV as SLOW_ARGV
-from lnsim.stages.cluster.slow_backend import write_away, write_delay
+from lnsim.stages.cluster.slow_backend import write_delay, write_unreachable
 from lnsim.stages.cluster.standby import BackendPair, note_takeover
 from lnsim.stages.onion.needed import require_tor
 from lnsim.stages.real import LocalWorkerHost, ProcessStage
@@ -215,7 +215,7 @@ class ClusterStage(ProcessStage):
             raise CallFailed("the disk can be slow where the scenario has a workload `run: slow_disk`")
         write_delay(self._place / HUB, delay_s)
 
-    async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
+    async def set_database_unreachable(self, *, is_unreachable: bool, leader_alone: bool = False) -> None:
         """Raises CallFailed where the scenario has no such fault."""
         if not self._has(DatabaseAway):
             raise CallFailed(
@@ -223,18 +223,20 @@ class ClusterStage(ProcessStage):
             )
         assert not leader_alone, "the file's check leaves that to the world"
         if self._postgres is None:
-            write_away(self._place / HUB, is_away=is_away)
+            write_unreachable(self._place / HUB, is_unreachable=is_unreachable)
         else:
-            await self._postgres.set_away(is_away=is_away)
+            await self._postgres.set_unreachable(is_unreachable=is_unreachable)
 
     # the processes
 
     async def _start_hub(self) -> None:
         hub, spec = self.cluster, self.scenario.topology
-        purses = self._purses()
-        purse, is_builtin = purses[HUB], wallet_kind(self.scenario) == "builtin"
-        later_sat = self._neighbours.total_sat + is_builtin * purse.coins * purse.coin_sat
-        await hub.start_chain(purses | {HUB: InitialUtxos(0)} if is_builtin else purses, later_sat)
+        utxos_by_node = self._utxos_by_node()
+        initial_utxos, is_builtin = utxos_by_node[HUB], wallet_kind(self.scenario) == "builtin"
+        later_sat = self._neighbours.total_sat + is_builtin * initial_utxos.coins * initial_utxos.coin_sat
+        await hub.start_chain(
+            utxos_by_node | {HUB: InitialUtxos(0)} if is_builtin else utxos_by_node, later_sat
+        )
         endpoint = hub.endpoint
         calls = rpc_calls(endpoint["rpc_url"], endpoint["user"], endpoint["password"])
         self.chain = chain = self._neighbours.chain(calls)
@@ -255,7 +257,7 @@ class ClusterStage(ProcessStage):
             self._others.start(hub),
         )
         if is_builtin:
-            payer, coins = endpoint.get("miner", MINER), (purse.coins, purse.coin_sat)
+            payer, coins = endpoint.get("miner", MINER), (initial_utxos.coins, initial_utxos.coin_sat)
             await chain.fund_builtin(HUB, self._api.call, coins, payer, partial(self._say, "bad"))
 
     async def _start_backends(self) -> None:
@@ -287,7 +289,7 @@ class ClusterStage(ProcessStage):
         if self._postgres is not None:
             with closing(self._postgres.open()) as store:
                 preload_graph(store, made())
-        for name in self._purses():
+        for name in self._utxos_by_node():
             (self._place / name).mkdir()
             shutil.copyfile(config.directory / DATABASE, self._place / name / DATABASE)
         self._say("info", f"graph of {planted.channels} channels and {planted.nodes} nodes")
@@ -322,9 +324,11 @@ class ClusterStage(ProcessStage):
 
     # the peers
 
-    def _purses(self) -> dict[str, InitialUtxos]:
+    def _utxos_by_node(self) -> dict[str, InitialUtxos]:
         coins = wallets(self.scenario.topology)
-        return {name: InitialUtxos(*coins[name]) for name in (HUB, *self._others.nodes)} | super()._purses()
+        return {
+            name: InitialUtxos(*coins[name]) for name in (HUB, *self._others.nodes)
+        } | super()._utxos_by_node()
 
     def _node_config(self, name: str) -> dict[str, Any]:
         config = peer_config(self._place, name, self.cluster.endpoint, FLUSH_INTERVAL_S)

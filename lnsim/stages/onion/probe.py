@@ -29,7 +29,7 @@ class OutageTracker:
         self._fault_s: float | None = None
         self._failing_s = 0.0
         # since when tor's way back is timed, and when it was down
-        self._away: tuple[float, float] | None = None
+        self._outage: tuple[float, float] | None = None
 
     def fault(self, now_s: float) -> None:
         """Record a fault that leaves tor running."""
@@ -39,13 +39,13 @@ class OutageTracker:
     def tor_away(self, since_s: float, now_s: float) -> None:
         """Record that tor is down. Its recovery is timed from `since_s`."""
         self.close()
-        self._away = since_s, now_s
+        self._outage = since_s, now_s
 
     def tried(self, began_s: float, now_s: float, *, came_through: bool) -> None:
         """Record a connection attempt that has just succeeded or failed."""
-        if self._away is not None and came_through and began_s >= self._away[1]:
-            self._observe("onion.reachable", now_s - self._away[0])
-            self._away = None
+        if self._outage is not None and came_through and began_s >= self._outage[1]:
+            self._observe("onion.reachable", now_s - self._outage[0])
+            self._outage = None
         if self._fault_s is not None and not came_through and began_s >= self._fault_s:
             self._failing_s = max(self._failing_s, began_s - self._fault_s)
 
@@ -54,7 +54,7 @@ class OutageTracker:
         if self._fault_s is not None:
             self._observe("onion.failing", self._failing_s)
         self._fault_s, self._failing_s = None, 0.0
-        self._away = None
+        self._outage = None
 
 
 class TargetReturnTracker:

@@ -64,11 +64,11 @@ class TargetChain(ChainControl):
     async def wallet_msat(self, wallet: str) -> int:
         return await super().wallet_msat(self.wallet(wallet))
 
-    async def endow(self, purses: Mapping[str, InitialUtxos]) -> None:
+    async def endow(self, utxos_by_node: Mapping[str, InitialUtxos]) -> None:
         """Create a wallet for each name, with mature UTXOs. Raises CallFailed."""
         begin = height = await self.height()
-        for name, purse in purses.items():
-            blocks = _blocks(purse, height)
+        for name, initial_utxos in utxos_by_node.items():
+            blocks = _blocks(initial_utxos, height)
             height += blocks
             if height - begin > MAX_BLOCKS:
                 raise CallFailed(
@@ -78,7 +78,7 @@ class TargetChain(ChainControl):
             self._wallets.append(self.wallet(name))
             address = await self._rpc(self.wallet(name), "getnewaddress", "", "bech32")
             await self._rpc(None, "generatetoaddress", blocks, address)
-        if purses:
+        if utxos_by_node:
             await self.mine(COINBASE_MATURITY)
 
     async def leave(self) -> None:
@@ -87,10 +87,12 @@ class TargetChain(ChainControl):
             await self._rpc(None, "unloadwallet", self._wallets.pop())
 
 
-def _blocks(purse: InitialUtxos, height: int) -> int:
+def _blocks(initial_utxos: InitialUtxos, height: int) -> int:
     """The number of blocks after `height` whose subsidies fund these UTXOs; at least one for each UTXO."""
     blocks = sat = 0
-    while (blocks < purse.coins or sat < purse.coins * purse.coin_sat) and blocks <= MAX_BLOCKS:
+    while (
+        blocks < initial_utxos.coins or sat < initial_utxos.coins * initial_utxos.coin_sat
+    ) and blocks <= MAX_BLOCKS:
         blocks += 1
         sat += subsidy_sat(height + blocks)
     return blocks
@@ -151,7 +153,7 @@ class TargetStage(ProcessStage):
 
     async def _endow(self) -> None:
         if self._chain is not None:
-            await self._chain.endow(self._purses())
+            await self._chain.endow(self._utxos_by_node())
 
     def _node_config(self, name: str) -> dict[str, Any]:
         assert self._chain is not None, "peers with channels were let through without a chain"

@@ -89,7 +89,7 @@ class WorldCluster:
         self._started: Backend | None = None  # the last whose start succeeded
         self._accepts_older = False  # until a start has succeeded with it
         self._disk_delay_s = 0.0
-        self._is_database_away = False
+        self._is_database_unreachable = False
         fees = self.first_fees = config.fees
         self.has_policies = bool(policies)
         least = (
@@ -146,13 +146,13 @@ class WorldCluster:
             if (runtime := self.services[name].runtime) is not None:
                 runtime.disk_delay_s = delay_s
 
-    def set_database_away(self, *, is_away: bool, leader_alone: bool) -> None:
-        self._is_database_away = is_away
+    def set_database_unreachable(self, *, is_unreachable: bool, leader_alone: bool) -> None:
+        self._is_database_unreachable = is_unreachable
         if self._store is not None:
-            self._store.is_away = is_away
+            self._store.is_unreachable = is_unreachable
         if self._database is not None:
             whom = (self._leader,) if leader_alone else self.backends
-            self._database.away_for = frozenset(whom if is_away else ())
+            self._database.unreachable_for = frozenset(whom if is_unreachable else ())
 
     # the processes
 
@@ -176,7 +176,7 @@ class WorldCluster:
         store = self._store = self._world.store(runtime.process, self._config.directory / DATABASE)
         if not self._leaderships:
             self._ground.plant(store)
-        store.is_away, store.check_disk = self._is_database_away, self.machine.check_disk
+        store.is_unreachable, store.check_disk = self._is_database_unreachable, self.machine.check_disk
         self._world.network.taps[_link(runtime.process.name), 0] = self.neighbour.link
         return self._lead(runtime, store, self._config)
 
@@ -354,11 +354,11 @@ class FencedLinkTap(LinkTap):
     def said(self, data: bytes) -> None:
         if not self._store.is_deposed:
             super().said(data)
-        elif not all(_turns_away(kind, body) for kind, body in self._out.receive(data)):
+        elif not all(_refuses_peer(kind, body) for kind, body in self._out.receive(data)):
             self._report_violation(
                 f"the backend of term {self._store.epoch} speaks to {self._frontend_id or 'a frontend'}, and another one leads"
             )
 
 
-def _turns_away(kind: int, body: bytes) -> bool:
+def _refuses_peer(kind: int, body: bytes) -> bool:
     return kind == frames.CONTROL and isinstance(frames.decode_to_frontend(body), LinkRejected)

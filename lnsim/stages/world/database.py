@@ -43,13 +43,13 @@ class WorldStore(UnsyncedStore):
         super().__init__(path)
         self._trace = trace
         self._owner = owner
-        self.is_away = False
+        self.is_unreachable = False
         self.check_disk: Callable[[], None] = lambda: None
         self._outage = DatabaseOutage()
 
     def commit(self, statements: Statements) -> None:
         self.check_disk()
-        with self._outage.around(is_away=self.is_away):
+        with self._outage.around(is_unreachable=self.is_unreachable):
             super().commit(statements)
             traced = [(sql, [row for row in rows if not _names_hosts(row)]) for sql, rows in statements]
             self._trace.note(self._owner, self._owner, "commit", msgspec.msgpack.encode(traced))
@@ -72,7 +72,7 @@ class SharedDatabase:
         self.epoch = 0
         self.holder = ""
         self.until_s = 0.0
-        self.away_for: frozenset[str] = frozenset()  # processes that get no answer
+        self.unreachable_for: frozenset[str] = frozenset()  # processes that get no answer
 
     async def lead(self, runtime: WorldRuntime, period_s: float) -> "LeasedStore":
         """Wait until this process acquires the lease, which it renews from then on."""
@@ -85,7 +85,7 @@ class SharedDatabase:
 
     def _take(self, runtime: WorldRuntime, period_s: float) -> "LeasedStore | None":
         name, now_s = runtime.process.name, runtime.monotonic()
-        if name in self.away_for or now_s < self.until_s:
+        if name in self.unreachable_for or now_s < self.until_s:
             return None
         self.epoch, self.holder, self.until_s = self.epoch + 1, name, now_s + period_s
         return LeasedStore(self, runtime, LeaseTimer(period_s, runtime.monotonic))
@@ -109,8 +109,8 @@ class LeasedStore(Store):
         return self._database.epoch > self.epoch
 
     @property
-    def _is_away(self) -> bool:
-        return self._runtime.process.name in self._database.away_for
+    def _is_unreachable(self) -> bool:
+        return self._runtime.process.name in self._database.unreachable_for
 
     def keep(self, asked_s: float) -> None:
         self._term.extend(asked_s)
@@ -125,7 +125,7 @@ class LeasedStore(Store):
 
     def _renewed(self) -> bool:
         """Renew the lease. An expired one is renewed too, unless another backend has taken over."""
-        if self._is_away:
+        if self._is_unreachable:
             return False
         if self.is_deposed:
             self._term.lose(taken_over(self._database.holder))
@@ -135,7 +135,7 @@ class LeasedStore(Store):
 
     def commit(self, statements: Statements) -> None:
         self._term.holds()
-        with self._outage.around(is_away=self._is_away):
+        with self._outage.around(is_unreachable=self._is_unreachable):
             if self.is_deposed:
                 raise self._term.lose(taken_over(self._database.holder))
             if self._runtime.monotonic() >= self._database.until_s:
@@ -144,7 +144,7 @@ class LeasedStore(Store):
         self.commits += 1
 
     def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
-        if self._is_away:
+        if self._is_unreachable:
             raise StoreUnavailable("the database is away")
         return self._database.tables.rows(sql, parameters)
 
@@ -162,5 +162,5 @@ class LeasedStore(Store):
         if self._renewing is not None:
             self._renewing.cancel()
         self._term.resign()
-        if not (self._is_away or self.is_deposed):
+        if not (self._is_unreachable or self.is_deposed):
             self._database.until_s = self._runtime.monotonic()

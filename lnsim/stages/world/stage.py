@@ -105,12 +105,12 @@ class WorldStage(Stage):
         self.world.before = recorder.last_fault
         self._say = say
         self._specs = hosted(scenario)
-        purses = wallets(scenario.topology)
-        blocks = MINED + sum(coins * sat for coins, sat in purses.values()) // COINBASE_SAT
+        utxos_by_node = wallets(scenario.topology)
+        blocks = MINED + sum(coins * sat for coins, sat in utxos_by_node.values()) // COINBASE_SAT
         has_market = needs(scenario, FeeMarket)
         self._chain = WorldChain(self.world, blocks, scenario.topology.cluster.bitcoinds, evicts=has_market)
-        self._purse = purses[HUB] if wallet_kind(scenario) == "builtin" else None
-        self._chain.endow(purses | {HUB: (0, 0)} if self._purse else purses)
+        self._initial_utxos = utxos_by_node[HUB] if wallet_kind(scenario) == "builtin" else None
+        self._chain.endow(utxos_by_node | {HUB: (0, 0)} if self._initial_utxos else utxos_by_node)
         self.chain = self._control = chain_control.embedded(self._chain.node)
         self._deltas: tuple[Delta, ...] = ()  # of the graph around, made once
         self._clusters = self._make_clusters()
@@ -138,9 +138,9 @@ class WorldStage(Stage):
         await fill_blocks(self.chain, self.scenario)
         for cluster in self._clusters.values():
             await cluster.start()
-        if self._purse:
+        if self._initial_utxos:
             await self._control.fund_builtin(
-                HUB, self._hub.api.call, self._purse, MINER, self.world.report_violation
+                HUB, self._hub.api.call, self._initial_utxos, MINER, self.world.report_violation
             )
             self.host.builtin = self._control.builtin[HUB]
         self.hub_id = self._hub.node_id
@@ -181,8 +181,8 @@ class WorldStage(Stage):
     async def inspect(self) -> Sequence[str]:
         """The inconsistencies in the internal state of the processes."""
         backends = self._backends()
-        if away := [f"{name}: the backend is away" for name in self._clusters if name not in backends]:
-            return away
+        if offline := [f"{name}: the backend is away" for name in self._clusters if name not in backends]:
+            return offline
         fronts = {name: cluster.fronts for name, cluster in self._clusters.items()}
         fronts |= {name: {peer.frontend.id: peer.frontend} for name, peer in self._peers.worker.nodes.items()}
         found = [each for name, own in fronts.items() for each in discrepancies(name, backends[name], own)]
@@ -322,8 +322,8 @@ class WorldStage(Stage):
     async def set_disk_delay(self, delay_s: float) -> None:
         self._hub.set_disk_delay(delay_s)
 
-    async def set_database_away(self, *, is_away: bool, leader_alone: bool = False) -> None:
-        self._hub.set_database_away(is_away=is_away, leader_alone=leader_alone)
+    async def set_database_unreachable(self, *, is_unreachable: bool, leader_alone: bool = False) -> None:
+        self._hub.set_database_unreachable(is_unreachable=is_unreachable, leader_alone=leader_alone)
 
     # the processes
 

@@ -470,9 +470,9 @@ def _closes(node: Node) -> Iterator[Alarm]:
             f"claimable by the peer in {max(0, left)} blocks",
             "`lnnode closes` shows each output, and `lnnode bump` raises the feerate",
         )
-    if cheated := node.chain.sweeper.cheated:
+    if breaches := node.chain.sweeper.breaches:
         yield Breach(
-            f"breach: peers broadcast {cheated} revoked commitments, which the node is penalizing",
+            f"breach: peers broadcast {breaches} revoked commitments, which the node is penalizing",
             "check in `lnnode closes` that the penalty transactions confirm",
         )
     if lost_sat := node.books.totals.today.lost_sat + node.chain.watches.lost_sat:

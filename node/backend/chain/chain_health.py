@@ -26,8 +26,8 @@ MAX_TIP_AGE_S = 86_400.0  # bitcoind's own -maxtipage: with an older last block 
 FAST_BLOCKS_FACTOR = 2  # unseen blocks may have come this many times faster than average
 REMEDY = "look at bitcoind's log, its peers and its disk; all goes on by itself once it follows the chain"
 
-AWAY, SYNCING, STALLED = "away", "syncing", "stalled"
-CAUSES = (AWAY, SYNCING, STALLED)
+UNREACHABLE, SYNCING, STALLED = "away", "syncing", "stalled"
+CAUSES = (UNREACHABLE, SYNCING, STALLED)
 
 log = logs.get("outlook")
 
@@ -74,7 +74,7 @@ def diagnose(sync_state: ChainSyncState, now_s: float, max_gap_s: float | None) 
         silent_s = min(gap_s, now_s - sync_state.answer_s)
         if max_gap_s is None and silent_s > MAX_BLOCK_GAP_S:
             missed = max(missed, _missed(silent_s))
-        return ChainProblem(AWAY, f"the chain can't be followed: {sync_state.failure}", missed)
+        return ChainProblem(UNREACHABLE, f"the chain can't be followed: {sync_state.failure}", missed)
     if syncing:
         return ChainProblem(SYNCING, syncing, missed)
     if overdue:

@@ -122,7 +122,7 @@ class ChainService:
         watcher = self._watcher = ChainWatcher(client, config.bitcoind.poll_interval_s, hints, wallets)
         self.health = ChainHealth(runtime, lambda: watcher.failure, max_gap_s(config), lambda: watcher.lag)
         self.reserve = AnchorReserve(channels, client, wallets)
-        self.precedence = SpendPriorityLock()
+        self.spend_lock = SpendPriorityLock()
         self.publisher = TxPublisher(runtime, journal, channels, client, wallets)
         self.fundings = WalletFunder(
             runtime, journal, channels, client, self.reserve, wallets, self.publisher
@@ -148,7 +148,7 @@ class ChainService:
             runtime, journal, channels, client, wallets, *spenders, lambda: self.height
         )
         self._build_manual_spends()
-        spending = self.reserve, self.precedence, self.fundings, self.publisher, self.manual
+        spending = self.reserve, self.spend_lock, self.fundings, self.publisher, self.manual
         self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, paired_htlc)
         self.stress = StressTester(
             runtime, config.stress, channels, client, wallets, self.reserve, self.fundings, paired_htlc
@@ -458,7 +458,7 @@ class ChainService:
     @asynccontextmanager
     async def spending(self) -> AsyncIterator[None]:
         """Hold the spending locks for a wallet command, then refresh the anchor reserve and its alarms."""
-        async with self.precedence.own(), self.reserve.spending:
+        async with self.spend_lock.own(), self.reserve.spending:
             yield
         await self.reserve.look()
 

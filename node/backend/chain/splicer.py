@@ -84,7 +84,7 @@ class Splicer:
     ) -> SharedTransaction:
         """Splice, and return once the transaction is broadcast. Raises Refused.
 
-        `rejection_reason` returns a reason not to begin after all. The caller holds `chain.precedence`.
+        `rejection_reason` returns a reason not to begin after all. The caller holds `chain.spend_lock`.
         """
         rate = options.feerate_per_kw or self._chain.feerate_per_kw
         channel = record.channel

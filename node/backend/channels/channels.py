@@ -31,7 +31,7 @@ from node.backend.store.tables import (
 from node.bitcoin.transaction import txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.availability import Availability, availability, is_away
+from node.channel.availability import Availability, availability, is_offline
 from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity, decode, encode
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.step import step, unprocessed_htlcs
@@ -69,11 +69,11 @@ class ChannelRecord:
 
     __slots__ = (
         "_stored",
-        "away_since_s",
         "channel",
         "earned_msat",
         "key_index",
         "keys",
+        "offline_since_s",
         "pacer",
         "temporary_id",
     )
@@ -88,7 +88,7 @@ class ChannelRecord:
         self.temporary_id = channel.channel_id  # the id in a peer's error about our funding_created
         self.earned_msat = 0  # fees from its peer's forwards, for the peer's reputation; not stored
         self.pacer = SigningPacer()
-        self.away_since_s: float | None = None  # while it is open and not usable; not stored
+        self.offline_since_s: float | None = None  # while it is open and not usable; not stored
 
     def statement(self) -> Callable[[], tuple[str, ChannelRow]]:
         self._stored = self.channel
@@ -219,7 +219,7 @@ class ChannelRegistry:
             channel = decode(row.data)
             keys = self.keys(row.key_index, channel.remote_node_id)
             record = ChannelRecord(channel, keys, row.key_index, stored=channel)
-            record.away_since_s = self._now() if is_away(channel) else None
+            record.offline_since_s = self._now() if is_offline(channel) else None
             self._enter(record)
 
     def restored(self) -> Statements:
@@ -289,10 +289,10 @@ class ChannelRegistry:
         return list(self.by_peer.get(node_id, {}).values())
 
     def availability(self, record: ChannelRecord) -> Availability:
-        return availability(record.channel, self._away_s(record))
+        return availability(record.channel, self._offline_s(record))
 
-    def _away_s(self, record: ChannelRecord) -> float:
-        return 0.0 if record.away_since_s is None else self._now() - record.away_since_s
+    def _offline_s(self, record: ChannelRecord) -> float:
+        return 0.0 if record.offline_since_s is None else self._now() - record.offline_since_s
 
     def has_funded_channel(self, node_id: NodeId) -> bool:
         """Whether the peer has a channel that is confirmed, zero-conf or opened by us."""
@@ -349,7 +349,7 @@ class ChannelRegistry:
             log.info("phase", channel=record.channel.channel_id.hex(), phase=record.channel.phase.value)
             self.tell(partial(self.delivery.phase_changed, record))
         self._interpret(record, effects)
-        if is_moved or after.link is not before.link or record.away_since_s is not None:
+        if is_moved or after.link is not before.link or record.offline_since_s is not None:
             self._note_absence(record, before)
         if after.link is not before.link and after.is_usable:
             self.tell(partial(self.decider.usable, record))
@@ -364,11 +364,11 @@ class ChannelRegistry:
 
     def _note_absence(self, record: ChannelRecord, before: Channel) -> None:
         self.has_been_usable |= record.channel.is_usable
-        if is_away(record.channel):
-            if record.away_since_s is None:
-                record.away_since_s = self._now()
-        elif record.away_since_s is not None:
-            previous, record.away_since_s = availability(before, self._away_s(record)), None
+        if is_offline(record.channel):
+            if record.offline_since_s is None:
+                record.offline_since_s = self._now()
+        elif record.offline_since_s is not None:
+            previous, record.offline_since_s = availability(before, self._offline_s(record)), None
             if record.channel.is_usable:
                 self.tell(partial(self.delivery.returned, record, previous))
 

@@ -452,10 +452,10 @@ class Announcer:
         self._updates[channel.channel_id] = ours
         if (
             ours[111] & gossip.DISABLE
-            and record.away_since_s is not None
+            and record.offline_since_s is not None
             and not self.own_policies.of(record).disabled
         ):
-            record.away_since_s = 0.0  # no peer reconnected during our own downtime
+            record.offline_since_s = 0.0  # no peer reconnected during our own downtime
         now = self._unsigned(record, channel.short_channel_id, gossip.update_timestamp(ours))
         # bolt7.channel_update.redundant
         if encode(now)[gossip.SIGNATURE_END :] != ours[gossip.SIGNATURE_END :]:

@@ -80,12 +80,14 @@ class OrderChannelOpener:
 
         `rejection_reason` returns a reason not to fund it, once the client's accept_channel has given its limits.
         """
-        purse = FundingTxOptions(max_fee_sat=max_funding_fee_sat(fee_msat, self.config.chain_fee_percent))
-        async with self._chain.precedence.sale():
+        tx_options = FundingTxOptions(
+            max_fee_sat=max_funding_fee_sat(fee_msat, self.config.chain_fee_percent)
+        )
+        async with self._chain.spend_lock.sale():
             opened = self._opened
             try:
                 await self._open(
-                    order, session, capacity_sat, choices, rejection_reason, purse, announce=announce
+                    order, session, capacity_sat, choices, rejection_reason, tx_options, announce=announce
                 )
             except Refused as error:
                 is_contended = self._opened != opened or self._funding - {order.alias}
@@ -107,7 +109,7 @@ class OrderChannelOpener:
         capacity_sat: int,
         choices: ChannelOverrides,
         rejection_reason: Callable[[Channel], str],
-        purse: FundingTxOptions,
+        tx_options: FundingTxOptions,
         *,
         announce: bool,
     ) -> None:
@@ -123,7 +125,7 @@ class OrderChannelOpener:
                 self._channels.tell(lambda: self._channels.apply_all([record], abandon))
             else:
                 self._funding.add(order.alias)
-                chain.fund(wants, purse)
+                chain.fund(wants, tx_options)
 
         async with chain.reserve.promise(capacity_sat):
             if self._channels.delivery.session_of(order.node_id) is not session:
@@ -136,7 +138,7 @@ class OrderChannelOpener:
                 feerate_per_kw=chain.commitment_feerate(anchors=anchors),
                 announce=announce,
                 kind=None,
-                batch=FundingBatch(self._channels, 1, fund, timeout_s=SIGN_S, options=purse),
+                batch=FundingBatch(self._channels, 1, fund, timeout_s=SIGN_S, options=tx_options),
                 choices=replace(choices, alias=order.alias, memo=f"{order.protocol} order {order.order_id}"),
             )
         await chain.publisher.tried(record.channel.funded.funding.txid)
@@ -151,7 +153,7 @@ class OrderChannelOpener:
         record = max(able, key=lambda each: each.channel.funding_sat, default=None)
         if record is not None and self.config.grow_by_splice:
             limit_sat = max_funding_fee_sat(order.fee_msat or 0, self.config.chain_fee_percent)
-            async with self._chain.precedence.sale():
+            async with self._chain.spend_lock.sale():
                 order = await self._splice(order, record, sat, limit_sat, rejection_reason)
             await self._look(order)
         if order.splice is not None and not self.is_splicing(order) and self._orders.splice(order) is None:

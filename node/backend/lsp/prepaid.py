@@ -23,7 +23,7 @@ from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
 GONE = frozenset({ErrorCode.INVOICE_NOT_HELD, ErrorCode.HOLD_EXPIRED, ErrorCode.NOT_FOUND})
-CLIENT_AWAY = "the client did not connect in time"
+CLIENT_OFFLINE = "the client did not connect in time"
 
 log = logs.get("lsp")
 
@@ -174,11 +174,11 @@ class PrepaidChannels:
         """Why an order that has no funding yet is refunded now; empty if it may still be filled."""
         # then it is filled when the client returns, while we can charge for it
         if self._supply.may_be_signed(order):
-            return CLIENT_AWAY if self._is_payment_late(order) else ""
+            return CLIENT_OFFLINE if self._is_payment_late(order) else ""
         # no channel is opened in maintenance, and a held payment would keep the node from being safe to stop
         if self._htlcs.refuses_new:
             return IN_MAINTENANCE
-        return CLIENT_AWAY if self._runtime.now() >= order.expires_s else ""
+        return CLIENT_OFFLINE if self._runtime.now() >= order.expires_s else ""
 
     def _rejection_reason(self, order: ChannelOrder) -> str:
         row = self._receiving.held().get(_order_params(order).payment_hash)

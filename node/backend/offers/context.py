@@ -27,7 +27,7 @@ class Bolt12Context(NamedTuple):
     sending: PaymentSender
     messenger: OnionMessenger
     exchanges: OnionExchanges
-    door: OfferMessageGate
+    gate: OfferMessageGate
     keyring: OfferKeys
     chain_hash: bytes
     check_chain: Callable[[], None]  # raises Refused while no HTLC may be offered

@@ -72,7 +72,7 @@ def _hear(parts: Bolt12Context, asked: request.InvoiceRequest, outcome: Outcome,
         invoice.check_answers(found, asked, reply.sent_by)
         invoice.check_payable(found, parts.chain_hash, parts.runtime.now())
     except (MalformedMessage, Refused) as error:
-        parts.door.refuse(message, error)
+        parts.gate.refuse(message, error)
         reason = f"offer: the issuer's invoice was rejected, and nothing was paid: {error}"
         outcome.set_result(Refused(reason, error_code=ErrorCode.INVOICE_MISMATCH))
     else:

@@ -50,8 +50,8 @@ class OfferIssuer:
     ) -> OwnOffer:
         """Create an offer, durably. Raises Refused."""
         parts, metadata = self._parts, self._parts.runtime.entropy(METADATA_SIZE)
-        expires_at_s = None if expiry_s is None else parts.door.expires_at_s(expiry_s)
-        paths = parts.door.paths(metadata, blinded)
+        expires_at_s = None if expiry_s is None else parts.gate.expires_at_s(expiry_s)
+        paths = parts.gate.paths(metadata, blinded)
         made = offer.write(
             chain_hash=parts.chain_hash,
             metadata=metadata,
@@ -93,13 +93,13 @@ class OfferIssuer:
         """An invoice request. Raises Refused or MalformedMessage for one that is ignored."""
         if message.reply_path is None:
             raise Refused("an invoice request has no reply path")
-        self._parts.door.admit(message, OF_OFFER)
+        self._parts.gate.admit(message, OF_OFFER)
         try:
             payment_hash, made = self._invoice(message.content)
         except (Refused, MalformedMessage) as error:
-            self._parts.door.refuse(message, error)
+            self._parts.gate.refuse(message, error)
         else:
-            self._parts.door.answer(message, INVOICE, made, payment_hash)  # bolt12.request_reader.reply
+            self._parts.gate.answer(message, INVOICE, made, payment_hash)  # bolt12.request_reader.reply
 
     def _invoice(self, content: bytes) -> tuple[bytes, bytes]:
         parts, own = self._parts, self.table.kept.get(offer.id_of(content))

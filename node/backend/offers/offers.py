@@ -77,7 +77,7 @@ class Bolt12Service:
         return OfferReachability(self._channels, self.parts.messenger.ways, self._graph)
 
     def on_tick(self) -> None:
-        self.parts.door.on_tick()
+        self.parts.gate.on_tick()
 
     def _invoice(self, message: ReceivedOnionMessage) -> None:
         if not self.parts.exchanges.take(message):
@@ -96,7 +96,7 @@ class Bolt12Service:
         return not found.is_refund and self.issuing.is_blinded(found.id)
 
     def paid(self, row: InvoiceRecord) -> None:
-        self.parts.door.attempts.paid(row.payment_hash)
+        self.parts.gate.attempts.paid(row.payment_hash)
         found = origin.decode(row.origin)
         if found.is_refund:
             self.claiming.was_paid(row.payment_hash)

@@ -94,7 +94,7 @@ class RefundPayer:
     ) -> OwnRefund:
         """Create a refund, durably. Raises Refused."""
         parts, metadata = self._parts, self._parts.runtime.entropy(METADATA_SIZE)
-        expires_at_s, paths = parts.door.expires_at_s(expiry_s), parts.door.paths(metadata, blinded)
+        expires_at_s, paths = parts.gate.expires_at_s(expiry_s), parts.gate.paths(metadata, blinded)
         secret = parts.keyring.secret(metadata, is_hidden=bool(paths))
         made = request.refund(
             chain_hash=parts.chain_hash,
@@ -146,7 +146,7 @@ class RefundPayer:
     def take(self, message: ReceivedOnionMessage) -> None:
         """An invoice that no request of ours waits for. Raises Refused or MalformedMessage for one that is ignored."""
         parts = self._parts
-        parts.door.admit(message, OF_REFUND)
+        parts.gate.admit(message, OF_REFUND)
         try:
             own = self.table.kept.get(request.id_of(message.content))  # bolt12.invoice_reader.copy
             if own is None:
@@ -154,21 +154,21 @@ class RefundPayer:
             found = invoice.read(message.content)
             invoice.check_payable(found, parts.chain_hash, parts.runtime.now())
         except (Refused, MalformedMessage) as error:
-            parts.door.refuse(message, error)
+            parts.gate.refuse(message, error)
             return
         parts.runtime.spawn(self._serve(own.id, found, message), "refund")
 
     async def _serve(self, refund_id: bytes, found: Bolt12Invoice, message: ReceivedOnionMessage) -> None:
-        door = self._parts.door
+        gate = self._parts.gate
         try:
             await self._pay(refund_id, found)
         except RefundNotOpen as error:
-            door.refuse(message, error)
+            gate.refuse(message, error)
         except Refused as error:
             is_copy = error.error_code in {ErrorCode.ALREADY_PAID, ErrorCode.PAYMENT_IN_FLIGHT}
             if not is_copy:
                 log.warning("refund_not_paid", refund_id=refund_id.hex(), error=str(error))
-                door.refuse(message, Refused(CANNOT_PAY))
+                gate.refuse(message, Refused(CANNOT_PAY))
 
     async def _pay(self, refund_id: bytes, found: Bolt12Invoice) -> None:
         """Raises Refused."""

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel import model
-from node.channel.availability import Availability, is_away
+from node.channel.availability import Availability, is_offline
 from node.channel.limits import free_slots, spendable_msat
 from node.errors import ErrorCode
 from node.gossip.graph import Delta, NetworkGraph
@@ -344,7 +344,7 @@ def _free_slots(channel: model.Channel) -> int:
 
 
 def _waits_for_peer(channel: model.Channel) -> bool:
-    return is_away(channel) and channel.link is not model.PeerConnectivity.ONLINE
+    return is_offline(channel) and channel.link is not model.PeerConnectivity.ONLINE
 
 
 def _without_value_in_flight(channel: model.Channel) -> model.Channel:

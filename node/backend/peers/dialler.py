@@ -159,7 +159,9 @@ class Dialler:
         records = self._channels.by_peer.get(node_id, {})
         is_persistent = node_id in self._kept or node_id in self._configured
         is_wanted = is_persistent or any(needs_peer(r.channel) for r in records.values())
-        return is_wanted and not (self._switchboard.is_held(node_id) or self._switchboard.turns_away(node_id))
+        return is_wanted and not (
+            self._switchboard.is_held(node_id) or self._switchboard.refuses_peer(node_id)
+        )
 
     def _dial(self, node_id: NodeId, now_s: float) -> bool:
         """Try its next address, if there is any; False where that has to wait."""

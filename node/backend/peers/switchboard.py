@@ -80,7 +80,7 @@ class Switchboard:
         self.link_resets = self._dispatcher.link_resets
         self._strangers: dict[NodeId, None] = {}  # connected peers without channels, oldest first
         self.dialling = dialling
-        self.turns_away: Callable[[NodeId], bool] = lambda _: False  # in maintenance
+        self.refuses_peer: Callable[[NodeId], bool] = lambda _: False  # in maintenance
         self.on_connected: Callable[[NodeId], None] = lambda _: None
         self.on_disconnected: Callable[[NodeId, bool], None] = lambda *_: None  # and whether by our fault
         self.sync_request: Callable[[int], StartGossipSync] = StartGossipSync  # by session number
@@ -144,7 +144,7 @@ class Switchboard:
             warning = bolt1.Warning(bolt1.ALL_CHANNELS, f"{NEEDS_NEWER_FRONTEND}; connect again".encode())
             session.link.end_session(session, NEEDS_NEWER_FRONTEND, encode(warning))
             return
-        if self.turns_away(session.node_id):
+        if self.refuses_peer(session.node_id):
             session.link.end_session(session, IN_MAINTENANCE)
             return
         peer = self.peers.setdefault(session.node_id, TrackedPeer(session.node_id))

@@ -22,7 +22,7 @@ RETRY_S = 0.25
 # Yield to the event loop after this many: a block may end a thousand channels at once, and payments go on
 # meanwhile.
 VALUES_PER_YIELD, OUTPUTS_PER_YIELD = 50, 50
-MAX_AWAY_S = 300.0  # then we exit and are restarted, in case the fault is at our end
+MAX_UNREACHABLE_S = 300.0  # then we exit and are restarted, in case the fault is at our end
 
 log = logs.get("journal")
 
@@ -164,7 +164,7 @@ class Journal:
                 if since_s is None:
                     since_s = clock()
                     log.error("store_away", error=str(error))
-                if clock() - since_s > MAX_AWAY_S:
+                if clock() - since_s > MAX_UNREACHABLE_S:
                     raise FatalError(f"{error}; nothing is lost") from error
                 await asyncio.sleep(RETRY_S)
             else:

@@ -28,7 +28,7 @@ LANE = "lease"
 PATIENCE_PERIODS = 2
 MAX_WAIT_S = 1.0  # between two looks
 RETRY_S = 0.25
-TURNED_AWAY_S = 2.0  # once may be a server that came up between two questions
+REJECTED_FOR_S = 2.0  # once may be a server that came up between two questions
 REPEAT_S = 60.0  # a warning that still holds
 
 OnDatabaseError = Callable[[str], None]  # is told why the database cannot be used, and "" once it can
@@ -94,7 +94,7 @@ class _DatabaseRetries:
         self._on_error = on_error
         self._clock = runtime.monotonic
         self._end_s = None if patience_s is None else self._clock() + patience_s
-        self._turned_away_s: float | None = None
+        self._rejected_since_s: float | None = None
         self._said = ("", 0.0)
 
     @property
@@ -102,7 +102,7 @@ class _DatabaseRetries:
         return self._end_s is not None and self._clock() > self._end_s
 
     def succeeded(self) -> None:
-        self._turned_away_s, self._said = None, ("", 0.0)
+        self._rejected_since_s, self._said = None, ("", 0.0)
         self._on_error("")
 
     async def failed(self, error: psycopg.Error) -> None:
@@ -110,10 +110,10 @@ class _DatabaseRetries:
         now_s, text = self._clock(), text_of(error)
         self._on_error(f"database: {text}")
         if not isinstance(error, PostgresMisconfigured):
-            self._turned_away_s = None
-        elif self._turned_away_s is None:
-            self._turned_away_s = now_s
-        elif now_s - self._turned_away_s > TURNED_AWAY_S:
+            self._rejected_since_s = None
+        elif self._rejected_since_s is None:
+            self._rejected_since_s = now_s
+        elif now_s - self._rejected_since_s > REJECTED_FOR_S:
             raise refusal(error) from error
         if self.is_over or not is_transient_error(error):
             raise refusal(error) from error

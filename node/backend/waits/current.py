@@ -43,7 +43,7 @@ class WaitSources(Protocol):
     acceptor: ChannelAcceptor
     sending: PaymentSender
     receiving: PaymentReceiver
-    intercepting: HtlcInterceptor
+    interceptor: HtlcInterceptor
     lsp: Lsp
     gossip: IncomingGossip
     uptime: UptimeRecorder
@@ -106,8 +106,8 @@ def _payments(node: WaitSources) -> Iterator[PendingWait]:
 
 
 def _forwards(node: WaitSources) -> Iterator[PendingWait]:
-    wait = WaitKind.INTERCEPTOR if node.intercepting.has_listener else WaitKind.INTERCEPTOR_RETURN
-    for held in node.intercepting.held:
+    wait = WaitKind.INTERCEPTOR if node.interceptor.has_listener else WaitKind.INTERCEPTOR_RETURN
+    for held in node.interceptor.held:
         due_height = held.release_height if wait is WaitKind.INTERCEPTOR else None
         yield PendingWait(wait, held.htlc.payment_hash, number=held.htlc.key.htlc_id, due_height=due_height)
     for held in node.lsp.jit.held:

@@ -24,8 +24,8 @@ def lost_sat(ch: Channel, event: OutputSpent) -> int:
         return 0
     *_, branch, script = witness
     if script[:1] == OP_IF:  # a delayed output: our penalty came too late, or we were penalized
-        is_cheater = spent.kind == "revoked"
-        return sat if branch == (TIMEOUT if is_cheater else PENALTY) else 0
+        is_revoked = spent.kind == "revoked"
+        return sat if branch == (TIMEOUT if is_revoked else PENALTY) else 0
     if branch == TIMEOUT and len(witness) == ITEMS_OF_TIMEOUT.get(spent.kind):
         ours = (h for h in ch.received.values() if isinstance(h.resolution, FulfillResolution))
         is_ours = any(h.amount_msat // SAT == sat and ripemd160(h.payment_hash) in script for h in ours)

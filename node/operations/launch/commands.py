@@ -142,7 +142,7 @@ def init(
     if wallet and builtin_wallet:
         raise Refused("--wallet: names a wallet of bitcoind; leave it or --builtin-wallet out")
     cookie = str(bitcoind_cookie.expanduser().absolute()) if bitcoind_cookie else ""
-    wishes = steps.InitOptions(
+    options = steps.InitOptions(
         name=name,
         address=_ip("--address", address) if address else "",
         announce=tuple(_with_port(each, port) for each in announce or ()),
@@ -163,7 +163,7 @@ def init(
         builtin_wallet=builtin_wallet,
     )
     with _file_errors():
-        steps.init(InstallHost(directory), wishes, restore)
+        steps.init(InstallHost(directory), options, restore)
 
 
 def join(
@@ -202,7 +202,7 @@ def join(
         "cookie_file": str(bitcoind_cookie.expanduser().absolute()) if bitcoind_cookie else "",
         "zmq": bitcoind_zmq,
     }
-    wishes = steps.JoinOptions(
+    options = steps.JoinOptions(
         name=name,
         address=_ip("--address", address) if address else "",
         listen=_ip("--listen", listen) if listen else "",
@@ -214,7 +214,7 @@ def join(
         wait_s=wait_s,
     )
     with _file_errors():
-        steps.join(InstallHost(directory), token, wishes)
+        steps.join(InstallHost(directory), token, options)
 
 
 def _ip(flag: str, text: str) -> str:

@@ -51,13 +51,13 @@ class JoinOptions(Struct, frozen=True, kw_only=True):
 
 
 def enrol(
-    service: ServiceInstaller, token: JoinToken, name: str, wishes: JoinOptions, ports: MemberPorts
+    service: ServiceInstaller, token: JoinToken, name: str, options: JoinOptions, ports: MemberPorts
 ) -> joining.JoinResponse:
     """An earlier membership is replaced only once the new one exists."""
     host, final = service.host, service.directory / CLUSTER
     is_rejoining = service.config.exists()
     if is_rejoining:
-        _check_replaceable(service, wishes)
+        _check_replaceable(service, options)
     service.prepare()
     place = final.with_suffix(".new") if is_rejoining else final
     with host.acting_as(service.user):
@@ -70,8 +70,8 @@ def enrol(
             place.mkdir(mode=0o700)
             (place / TOKEN_HASH).write_text(_hash_of(token))
         # A reusable token admits only the address that the call comes from.
-        is_local = token.reusable and wishes.address and bindable(wishes.address) == wishes.address
-        joined = joining.join(token, place, name, wishes.address, ports, wishes.address if is_local else "")
+        is_local = token.reusable and options.address and bindable(options.address) == options.address
+        joined = joining.join(token, place, name, options.address, ports, options.address if is_local else "")
     say(f"joined the node {joined.roster.node_id} as {name}")
     for warning in joined.warnings:
         say(f"warning: {warning}")
@@ -87,14 +87,14 @@ def enrol(
     return joined
 
 
-def _check_replaceable(service: ServiceInstaller, wishes: JoinOptions) -> None:
+def _check_replaceable(service: ServiceInstaller, options: JoinOptions) -> None:
     """A member that was removed, or whose certificate has expired, joins again and keeps its configuration."""
     config: Any = load(KINDS[service.kind], service.config, {})
     if config.cluster.directory != str(service.directory / CLUSTER):
         raise Refused(
             f"{service.config} was not written by `lnnode init` or `lnnode join`; move it away first"
         )
-    _check_no_overrides(service, wishes)
+    _check_no_overrides(service, options)
     try:
         with service.host.acting_as(service.user):
             roster = joining.sync(service.directory / CLUSTER)
@@ -103,25 +103,25 @@ def _check_replaceable(service: ServiceInstaller, wishes: JoinOptions) -> None:
     raise Refused(f"{service.config} is that of the member {roster.name} already; the token is still unused")
 
 
-def _check_no_overrides(service: ServiceInstaller, wishes: JoinOptions) -> None:
+def _check_no_overrides(service: ServiceInstaller, options: JoinOptions) -> None:
     if service.kind in ("backend", "tower"):
         config: Any = load(KINDS[service.kind], service.config, {})
         others = [
             f"bitcoind.{key}"
-            for key, value in wishes.bitcoind.items()
+            for key, value in options.bitcoind.items()
             if getattr(config.bitcoind, key, None) != value
         ]
-        others += ["database"] if wishes.database and wishes.database != config.database else []
+        others += ["database"] if options.database and options.database != config.database else []
         if others:
             raise Refused(
                 f"{service.config} exists with another {', '.join(others)}; edit it there, or leave the flag out"
             )
 
 
-def has_used(service: ServiceInstaller, token: JoinToken, wishes: JoinOptions) -> bool:
+def has_used(service: ServiceInstaller, token: JoinToken, options: JoinOptions) -> bool:
     if not (service.config.exists() and is_for(service.directory / CLUSTER, token)):
         return False
-    _check_no_overrides(service, wishes)
+    _check_no_overrides(service, options)
     if token.reusable and _must_rejoin(service):
         return False
     say(f"this host has joined with this token; keeping {service.config}")

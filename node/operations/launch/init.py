@@ -61,15 +61,15 @@ class RestoreSource(Struct, frozen=True):
     follow: Callable[[Path], None]  # called with its configuration while the node runs
 
 
-def init(host: InstallHost, wishes: InitOptions, restore: RestoreSource | None = None) -> None:
+def init(host: InstallHost, options: InitOptions, restore: RestoreSource | None = None) -> None:
     service = ServiceInstaller.backend(host, standby=False)
-    given = restore.seed if restore else seed.read(wishes.seed_file) if wishes.seed_file else None
+    given = restore.seed if restore else seed.read(options.seed_file) if options.seed_file else None
     rescan_from = None
     if service.config.exists():
         config = load(BackendConfig, service.config, {})
         is_restoring = restore is not None or not (config.directory / seed.FILE).exists()
         _check_unchanged(
-            config, wishes, service.config, [] if is_restoring else _other_settings(service, wishes)
+            config, options, service.config, [] if is_restoring else _other_settings(service, options)
         )
         say(f"keeping {service.config}")
         if not config.cluster.is_managed:
@@ -82,15 +82,15 @@ def init(host: InstallHost, wishes: InitOptions, restore: RestoreSource | None =
             rescan_from = seed.earlier_birthday(config)
         seed.keep(service, config, given)
         if is_restoring:
-            _store_settings(service, wishes, restore)
+            _store_settings(service, options, restore)
         if rescan_from is not None:
             say(
                 "the configured birthday may be another seed's; if this command does not get to start the rescan, "
                 f"run `lnnode rescan --from {rescan_from}`"
             )
     else:
-        config = _configure(service, wishes, given, restore.birthday_height if restore else None)
-        _store_settings(service, wishes, restore)
+        config = _configure(service, options, given, restore.birthday_height if restore else None)
+        _store_settings(service, options, restore)
     if restore and restore.backup:
         with host.acting_as(service.user):
             seed.place_backup(config, restore.backup)
@@ -101,44 +101,44 @@ def init(host: InstallHost, wishes: InitOptions, restore: RestoreSource | None =
     for each in config.bitcoind.fallbacks:
         with suppress(ChainUnavailable):  # `doctor` warns of one that is down
             bitcoind.check_credentials(BitcoindConfig(each.url, each.user, each.password, each.cookie_file))
-    examined(service, is_final=not wishes.start)
-    if wishes.start:
-        _start(service, config, wishes, restore, rescan_from)
+    examined(service, is_final=not options.start)
+    if options.start:
+        _start(service, config, options, restore, rescan_from)
     else:
         say("nothing was started; repeat this command without --no-start")
 
 
 def _configure(
-    service: ServiceInstaller, wishes: InitOptions, given: bytes | None, birthday_height: int | None
+    service: ServiceInstaller, options: InitOptions, given: bytes | None, birthday_height: int | None
 ) -> BackendConfig:
     """Nothing is created until the flags, bitcoind and the database have been checked."""
-    address = wishes.address or _address()
+    address = options.address or _address()
     places = (
-        [{"datadir": str(wishes.bitcoin_dir.absolute())}]
-        if wishes.bitcoin_dir
+        [{"datadir": str(options.bitcoin_dir.absolute())}]
+        if options.bitcoin_dir
         else [*bitcoin_conf.running(), *bitcoin_conf.USUAL_PLACES]
     )
-    chain = bitcoind.choose(wishes.bitcoind, bitcoin_conf.endpoints(places), wishes.network)
+    chain = bitcoind.choose(options.bitcoind, bitcoin_conf.endpoints(places), options.network)
     say(f"bitcoind answers at {chain.config.url}, on {chain.network}")
-    rpc = msgspec.structs.replace(chain.config, wallet=_bitcoind_wallet(chain.config, wishes))
+    rpc = msgspec.structs.replace(chain.config, wallet=_bitcoind_wallet(chain.config, options))
     others = [
         bitcoind.fallback(each, bitcoin_conf.endpoints(places), chain.network)
-        for each in wishes.bitcoind.fallbacks
+        for each in options.bitcoind.fallbacks
     ]
     for each in others:
         say(f"a fallback answers at {each.url}")
-    settings = _settings(service, wishes, address) | {
+    settings = _settings(service, options, address) | {
         "network": chain.network,
         "bitcoind": _section(rpc, *others),
     }
-    config = checked(BackendConfig, settings | _node_values(wishes), "lnnode init")
+    config = checked(BackendConfig, settings | _node_values(options), "lnnode init")
     wanted = seed.plan(config, given)
     if birthday_height is not None and birthday_height > chain.height:
         raise Refused(
             f"--birthday: {birthday_height} is above bitcoind's best block, {chain.height}; give a block height, "
             "or wait until bitcoind has the headers"
         )
-    if seed.has_run(config) and not (wishes.bitcoind.wallet or wishes.builtin_wallet):
+    if seed.has_run(config) and not (options.bitcoind.wallet or options.builtin_wallet):
         raise Refused(
             f"{config.directory} holds the data of a node; name its wallet in bitcoind with --wallet, or give "
             "--builtin-wallet"
@@ -163,11 +163,11 @@ def _configure(
     return load(BackendConfig, service.config, {})
 
 
-def _bitcoind_wallet(config: BitcoindConfig, wishes: InitOptions) -> str:
+def _bitcoind_wallet(config: BitcoindConfig, options: InitOptions) -> str:
     """The name of bitcoind's wallet; empty for the built-in one. With a seed file, a restored wallet is used
     if present.
     """
-    is_restored = wishes.seed_file and not wishes.builtin_wallet and not config.wallet
+    is_restored = options.seed_file and not options.builtin_wallet and not config.wallet
     if is_restored and bitcoind.has_wallet(config, bitcoind.WALLET):
         say(
             f"bitcoind has a wallet {bitcoind.WALLET!r}; to use the seed's own instead, give --builtin-wallet"
@@ -176,37 +176,37 @@ def _bitcoind_wallet(config: BitcoindConfig, wishes: InitOptions) -> str:
     return config.wallet
 
 
-def _settings(service: ServiceInstaller, wishes: InitOptions, address: str) -> dict[str, Any]:
-    bound, free = bindable(address), PortAllocator(service.host, wishes.port)
-    if wishes.frontends or (wishes.frontends is None and not wishes.balancers):
-        free.shared(wishes.listen or any_address(address))
+def _settings(service: ServiceInstaller, options: InitOptions, address: str) -> dict[str, Any]:
+    bound, free = bindable(address), PortAllocator(service.host, options.port)
+    if options.frontends or (options.frontends is None and not options.balancers):
+        free.shared(options.listen or any_address(address))
 
     def listener(host: str, usual: int) -> str:
         return join_address(host, free.take(host, usual))
 
     return {
         "data_dir": str(service.directory),
-        **({"database": wishes.database} if wishes.database else {}),
+        **({"database": options.database} if options.database else {}),
         "link": listener(bound, LINK),
         "cluster": {
             "directory": str(service.directory / join.CLUSTER),
             "listen": listener(bound, JOIN),
             "host": address,
-            "name": wishes.name or join.host_name(),
+            "name": options.name or join.host_name(),
         },
         # It has no authentication.
         "admin": listener("127.0.0.1" if is_public(address) else bound, ADMIN),
     }
 
 
-def _node_values(wishes: InitOptions) -> Values:
+def _node_values(options: InitOptions) -> Values:
     """The flags that are settings of the node. They go into its database, and into no file."""
-    given = {"alias": wishes.alias, "announce_addresses": list(wishes.announce)}
+    given = {"alias": options.alias, "announce_addresses": list(options.announce)}
     return {key: value for key, value in given.items() if value}
 
 
-def _store_settings(service: ServiceInstaller, wishes: InitOptions, restore: RestoreSource | None) -> None:
-    if not (values := _node_values(wishes)):
+def _store_settings(service: ServiceInstaller, options: InitOptions, restore: RestoreSource | None) -> None:
+    if not (values := _node_values(options)):
         return
     access = SettingsAccess(
         CommandClient.at("", config=service.config), "lnnode recover" if restore else "lnnode init"
@@ -218,9 +218,9 @@ def _store_settings(service: ServiceInstaller, wishes: InitOptions, restore: Res
         )
 
 
-def _other_settings(service: ServiceInstaller, wishes: InitOptions) -> list[str]:
+def _other_settings(service: ServiceInstaller, options: InitOptions) -> list[str]:
     """The keys for which a flag names a value that the node never had."""
-    if not (values := _node_values(wishes)):
+    if not (values := _node_values(options)):
         return []
     stored = SettingsAccess(CommandClient.at("", config=service.config)).stored
     versions = [stored["values"], *(entry["values"] for entry in stored["history"])]
@@ -251,23 +251,23 @@ def _address() -> str:
     return answer
 
 
-def _check_unchanged(config: BackendConfig, wishes: InitOptions, path: Path, of_node: list[str]) -> None:
+def _check_unchanged(config: BackendConfig, options: InitOptions, path: Path, of_node: list[str]) -> None:
     """`of_node`: the stored settings that differ. Values are not shown: some are passwords."""
     wanted = {
-        "cluster.name": wishes.name,
-        "cluster.host": wishes.address,
-        "network": wishes.network,
-        "database": wishes.database,
-        **{f"bitcoind.{field}": value for field, value in _section(wishes.bitcoind).items()},
+        "cluster.name": options.name,
+        "cluster.host": options.address,
+        "network": options.network,
+        "database": options.database,
+        **{f"bitcoind.{field}": value for field, value in _section(options.bitcoind).items()},
     }
-    if wishes.builtin_wallet and config.bitcoind.wallet:
+    if options.builtin_wallet and config.bitcoind.wallet:
         raise Refused(
             f"{path} names a wallet of bitcoind; `lnnode migrate-wallet` moves a node to the built-in one"
         )
     if config.bitcoind.user:  # the cookie only served to set it up
         wanted.pop("bitcoind.cookie_file", None)
     others = [field for field, value in wanted.items() if value and value != attrgetter(field)(config)]
-    if not {normal_url(each.url) for each in wishes.bitcoind.fallbacks} <= {
+    if not {normal_url(each.url) for each in options.bitcoind.fallbacks} <= {
         normal_url(each.url) for each in config.bitcoind.fallbacks
     }:
         others.append("bitcoind.fallbacks")
@@ -287,29 +287,29 @@ def _check_unchanged(config: BackendConfig, wishes: InitOptions, path: Path, of_
 def _start(
     service: ServiceInstaller,
     config: BackendConfig,
-    wishes: InitOptions,
+    options: InitOptions,
     restore: RestoreSource | None,
     rescan_from: int | None,
 ) -> None:
     api = backend_at(api_of(config))
-    is_restored = restore is not None or wishes.seed_file is not None
+    is_restored = restore is not None or options.seed_file is not None
     with ExitStack() as stack:
         stack.enter_context(service.running(config.admin))
-        service.wait(lambda: _unready_reason(config), wishes.wait_s)
+        service.wait(lambda: _unready_reason(config), options.wait_s)
         if leader := _other_leader(config):
             examined(service)
             say(f"this backend stands by; run `lnnode token` on {leader}, which leads")
             return
-        if wishes.balancers:
-            api.balancers(add=list(wishes.balancers))
+        if options.balancers:
+            api.balancers(add=list(options.balancers))
         members = api.members()
-        asked = join.JoinOptions(address=config.cluster.host, listen=wishes.listen, port=wishes.port)
+        asked = join.JoinOptions(address=config.cluster.host, listen=options.listen, port=options.port)
         frontends, stale = own_frontends.set_up(
-            service.host, api, asked, wishes.frontends, is_restored=is_restored
+            service.host, api, asked, options.frontends, is_restored=is_restored
         )
         for frontend in frontends:
             if frontend not in stale:
-                join.serve(frontend, stack, wishes.wait_s)
+                join.serve(frontend, stack, options.wait_s)
         announced = api.getinfo()["addresses"]
         min_channel_sat = api.getconfig()["values"].get("admission.min_channel_sat")
         if rescan_from is not None:

@@ -41,15 +41,15 @@ MAX_NAMES_TRIED = 20
 LINK_TRIES = 5
 
 
-def join(host: InstallHost, text: str, wishes: JoinOptions) -> None:
+def join(host: InstallHost, text: str, options: JoinOptions) -> None:
     token = parse_token(text)
     if token.role == "tor":
         raise Refused("this token is for an onion service; run `lntor init TOKEN` on Tor's host")
-    if token.role != "standby" and (wishes.database or (wishes.bitcoind and token.role != "tower")):
+    if token.role != "standby" and (options.database or (options.bitcoind and token.role != "tower")):
         raise Refused(f"--database and --bitcoind-* are for a standby, and this token is for a {token.role}")
-    if token.role in ("standby", "tower") and wishes.listen:
+    if token.role in ("standby", "tower") and options.listen:
         raise Refused(f"--listen is for a frontend, and this token is for a {token.role}")
-    if wishes.firewall:
+    if options.firewall:
         firewall.check_host(host)
     enrolments = {
         "frontend": enrol_frontend,
@@ -57,9 +57,9 @@ def join(host: InstallHost, text: str, wishes: JoinOptions) -> None:
         "balancer": enrol_balancer,
         "tower": enrol_tower,
     }
-    service = enrolments[token.role](host, token, wishes)
-    _guard(service, wishes)
-    if not wishes.start:
+    service = enrolments[token.role](host, token, options)
+    _guard(service, options)
+    if not options.start:
         service.install()
         if token.role == "frontend":
             _await_link(load(FrontendConfig, service.config, {}))
@@ -75,62 +75,62 @@ def join(host: InstallHost, text: str, wishes: JoinOptions) -> None:
             balance(service)
         else:
             {"frontend": serve, "standby": _stand_by, "tower": watch}[token.role](
-                service, stack, wishes.wait_s
+                service, stack, options.wait_s
             )
     tell_how_to_start([service])
 
 
-def _guard(service: ServiceInstaller, wishes: JoinOptions) -> None:
+def _guard(service: ServiceInstaller, options: JoinOptions) -> None:
     """Enable the firewall if wanted, before the member's ports open."""
     with service.host.acting_as(service.user):
         is_usual = required_roster(service.directory / CLUSTER).firewall_on_join
-    if wishes.firewall or (wishes.firewall is None and is_usual and service.has_systemd):
+    if options.firewall or (options.firewall is None and is_usual and service.has_systemd):
         try:
             firewall.enable(service.host)
         except Refused as error:
             raise Refused(f"{error}; then repeat this command, or add --no-firewall") from error
-    elif is_usual and wishes.firewall is None:
+    elif is_usual and options.firewall is None:
         say("warning: the cluster's hosts have firewalls, but without root and systemd this one gets none")
 
 
-def enrol_frontend(host: InstallHost, token: JoinToken, wishes: JoinOptions) -> ServiceInstaller:
+def enrol_frontend(host: InstallHost, token: JoinToken, options: JoinOptions) -> ServiceInstaller:
     present = frontends_of(host)
-    if token.reusable and wishes.name:  # a further frontend of this host
-        present = [each for each in present if each.name == wishes.name]
-    if done := next((each for each in present if has_used(each, token, wishes)), None):
+    if token.reusable and options.name:  # a further frontend of this host
+        present = [each for each in present if each.name == options.name]
+    if done := next((each for each in present if has_used(each, token, options)), None):
         return done
     removed = (each.name for each in present if is_for(each.directory / CLUSTER, token))
-    if name := wishes.name or next(removed, ""):
-        return _enrol_frontend(host, token, wishes, name)
+    if name := options.name or next(removed, ""):
+        return _enrol_frontend(host, token, options, name)
     names = (f"{host_name()}-{number}" for number in itertools.count(1))
     free = (each for each in names if not ServiceInstaller.frontend(host, each).config.exists())
     # In an autoscaling group a host may have the name of one that has not left yet, and nobody is there to choose.
     for name in itertools.islice(free, MAX_NAMES_TRIED if token.reusable else 0):
         try:
-            return _enrol_frontend(host, token, wishes, name)
+            return _enrol_frontend(host, token, options, name)
         except Refused as error:
             if error.error_code is not ErrorCode.NAME_TAKEN:
                 raise
             with host.acting_as((service := ServiceInstaller.frontend(host, name)).user):
                 shutil.rmtree(service.directory)
-    return _enrol_frontend(host, token, wishes, next(free))
+    return _enrol_frontend(host, token, options, next(free))
 
 
-def _enrol_frontend(host: InstallHost, token: JoinToken, wishes: JoinOptions, name: str) -> ServiceInstaller:
+def _enrol_frontend(host: InstallHost, token: JoinToken, options: JoinOptions, name: str) -> ServiceInstaller:
     service = ServiceInstaller.frontend(host, name)
-    bound, free = bindable(wishes.address), PortAllocator(host, wishes.port)
-    admin = "127.0.0.1" if wishes.is_admin_local else bound
+    bound, free = bindable(options.address), PortAllocator(host, options.port)
+    admin = "127.0.0.1" if options.is_admin_local else bound
     ports = MemberPorts(
-        listen=free.shared(wishes.listen or any_address(wishes.address)),
+        listen=free.shared(options.listen or any_address(options.address)),
         proxy_listen=free.take(bound, PROXY),
         admin=free.take(admin, ADMIN),
     )
-    joined = enrol(service, token, name, wishes, ports)
+    joined = enrol(service, token, name, options, ports)
     if not service.config.exists():
         settings = joined.settings | {"drain_s": DRAIN_S}
-        if wishes.listen:
-            settings["listen"] = join_address(wishes.listen, ports.listen)
-        if wishes.is_admin_local:
+        if options.listen:
+            settings["listen"] = join_address(options.listen, ports.listen)
+        if options.is_admin_local:
             settings["admin"] = join_address(admin, ports.admin)
         service.configure(settings)
     return service
@@ -162,26 +162,26 @@ def _await_link(config: FrontendConfig) -> None:
             return
 
 
-def _enrol_standby(host: InstallHost, token: JoinToken, wishes: JoinOptions) -> ServiceInstaller:
+def _enrol_standby(host: InstallHost, token: JoinToken, options: JoinOptions) -> ServiceInstaller:
     service = ServiceInstaller.backend(host, standby=True)
-    if has_used(service, token, wishes):
+    if has_used(service, token, options):
         return service
     if importlib.util.find_spec("psycopg") is None:
         raise Refused(
             f"a standby needs PostgreSQL's client: {pip_install('postgres')}; the token is still unused"
         )
-    bound, free = bindable(wishes.address), PortAllocator(host, wishes.port)
+    bound, free = bindable(options.address), PortAllocator(host, options.port)
     ports = MemberPorts(
         link=free.take(bound, LINK), join=free.take(bound, JOIN), admin=free.take(bound, ADMIN)
     )
-    joined = enrol(service, token, wishes.name or host_name(), wishes, ports)
+    joined = enrol(service, token, options.name or host_name(), options, ports)
     if not service.config.exists():
         has_stored_settings = joined.roster.openings is not None  # a leader of 0.3.0 has only its file
         settings = {"data_dir": str(service.directory)} | (
             of_host(joined.settings) if has_stored_settings else joined.settings
         )
-        settings["database"] = wishes.database or settings["database"]
-        settings["bitcoind"] = with_first(settings.get("bitcoind", {}), wishes.bitcoind)
+        settings["database"] = options.database or settings["database"]
+        settings["bitcoind"] = with_first(settings.get("bitcoind", {}), options.bitcoind)
         service.configure(settings)
     return service
 

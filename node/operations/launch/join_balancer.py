@@ -30,9 +30,9 @@ MAX_SOCKET_PATH = 96  # bytes: HAProxy adds a suffix while it binds
 OURS = re.compile(r"\A# (From `lnnode render haproxy`|Written by `lnnode balancer`)")
 
 
-def enrol_balancer(host: InstallHost, token: JoinToken, wishes: JoinOptions) -> ServiceInstaller:
+def enrol_balancer(host: InstallHost, token: JoinToken, options: JoinOptions) -> ServiceInstaller:
     service = ServiceInstaller.balancer(host)
-    if has_used(service, token, wishes):
+    if has_used(service, token, options):
         return service
     path, socket = (
         (SYSTEM_CONFIG, SYSTEM_SOCKET)
@@ -40,16 +40,16 @@ def enrol_balancer(host: InstallHost, token: JoinToken, wishes: JoinOptions) -> 
         else (service.directory / "haproxy.cfg", service.directory / "haproxy.sock")
     )
     try:
-        _check_host(path, socket, wishes, is_new=not service.config.exists())
+        _check_host(path, socket, options, is_new=not service.config.exists())
     except Refused as error:
         raise Refused(f"{error}; the token is still unused") from error
-    ports = MemberPorts(listen=wishes.port, admin=METRICS_PORT + max(0, wishes.port - PEER))
-    joined = enrol(service, token, wishes.name or f"{host_name()}-balancer"[-64:], wishes, ports)
+    ports = MemberPorts(listen=options.port, admin=METRICS_PORT + max(0, options.port - PEER))
+    joined = enrol(service, token, options.name or f"{host_name()}-balancer"[-64:], options, ports)
     if not service.config.exists():
-        everywhere = [f":{wishes.port}", *([] if bind_error("::", 0) else [f"[::]:{wishes.port} v6only"])]
+        everywhere = [f":{options.port}", *([] if bind_error("::", 0) else [f"[::]:{options.port} v6only"])]
         settings = {
             "cluster": joined.settings["cluster"],
-            "bind": [join_address(wishes.listen, wishes.port)] if wishes.listen else everywhere,
+            "bind": [join_address(options.listen, options.port)] if options.listen else everywhere,
             "metrics": joined.settings["admin"],
             "max_connections": _max_connections(),
             "haproxy_config": str(path),
@@ -60,7 +60,7 @@ def enrol_balancer(host: InstallHost, token: JoinToken, wishes: JoinOptions) -> 
     return service
 
 
-def _check_host(path: Path, socket: Path, wishes: JoinOptions, *, is_new: bool) -> None:
+def _check_host(path: Path, socket: Path, options: JoinOptions, *, is_new: bool) -> None:
     program_path("haproxy")
     if len(bytes(socket)) > MAX_SOCKET_PATH or re.search(r"[\s\"'#\\$]", str(socket)):
         raise Refused(f"--dir: HAProxy cannot have its socket at {socket}; use a short path without spaces")
@@ -72,8 +72,8 @@ def _check_host(path: Path, socket: Path, wishes: JoinOptions, *, is_new: bool) 
             f"{path} has `{found[1]}`, which would be lost; move the file away, or keep it yourself with "
             "`lnnode render haproxy`"
         )
-    if bind_error(wishes.listen or "0.0.0.0", wishes.port) == errno.EADDRINUSE:  # noqa: S104 - only a probe
-        raise Refused(f"--port: {wishes.port} is in use (`ss -ltnp` shows by whom); choose another")
+    if bind_error(options.listen or "0.0.0.0", options.port) == errno.EADDRINUSE:  # noqa: S104 - only a probe
+        raise Refused(f"--port: {options.port} is in use (`ss -ltnp` shows by whom); choose another")
 
 
 def _max_connections() -> int:

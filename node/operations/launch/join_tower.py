@@ -15,18 +15,18 @@ from node.wire.wtwire import DEFAULT_PORT
 MAX_HOST_NAME = 58
 
 
-def enrol_tower(host: InstallHost, token: JoinToken, wishes: JoinOptions) -> ServiceInstaller:
+def enrol_tower(host: InstallHost, token: JoinToken, options: JoinOptions) -> ServiceInstaller:
     service = ServiceInstaller.tower(host)
-    if has_used(service, token, wishes):
+    if has_used(service, token, options):
         return service
     if not service.config.exists():
-        _check_bitcoind(wishes.bitcoind)
-    bound, free = bindable(wishes.address), PortAllocator(host, wishes.port)
+        _check_bitcoind(options.bitcoind)
+    bound, free = bindable(options.address), PortAllocator(host, options.port)
     ports = MemberPorts(tower=free.take(bound, DEFAULT_PORT), admin=free.take(bound, ADMIN))
-    joined = enrol(service, token, wishes.name or f"{host_name()[:MAX_HOST_NAME]}-tower", wishes, ports)
+    joined = enrol(service, token, options.name or f"{host_name()[:MAX_HOST_NAME]}-tower", options, ports)
     if not service.config.exists():
         own = {"tower_dir": str(service.directory), "network": joined.roster.network}
-        service.configure(own | joined.settings | {"bitcoind": wishes.bitcoind})
+        service.configure(own | joined.settings | {"bitcoind": options.bitcoind})
     return service
 
 

@@ -12,7 +12,7 @@ class UsualRange(NamedTuple):
     consequence: str
 
 
-_TURNED_AWAY = "peers are turned away, also those with channels"
+_PEERS_REFUSED = "peers are turned away, also those with channels"
 _NO_SYNC = "peers cannot sync the graph"
 _NO_OFFERS = "BOLT 12 payments fail"
 _NO_HTLCS = "new channels carry almost no payments"
@@ -20,18 +20,18 @@ _NO_OPENS = "almost no peer can open a channel"
 _NO_FORWARDS = "no payment is routed through the node"
 
 USUAL = {
-    "limits.connections": UsualRange(50, inf, _TURNED_AWAY),
-    "limits.handshakes": UsualRange(10, inf, _TURNED_AWAY),
-    "limits.connections_per_s": UsualRange(5, inf, _TURNED_AWAY),
-    "limits.handshakes_per_address": UsualRange(2, inf, _TURNED_AWAY),
-    "limits.connections_per_address": UsualRange(2, inf, _TURNED_AWAY),
-    "limits.connections_per_s_per_address": UsualRange(2, inf, _TURNED_AWAY),
+    "limits.connections": UsualRange(50, inf, _PEERS_REFUSED),
+    "limits.handshakes": UsualRange(10, inf, _PEERS_REFUSED),
+    "limits.connections_per_s": UsualRange(5, inf, _PEERS_REFUSED),
+    "limits.handshakes_per_address": UsualRange(2, inf, _PEERS_REFUSED),
+    "limits.connections_per_address": UsualRange(2, inf, _PEERS_REFUSED),
+    "limits.connections_per_s_per_address": UsualRange(2, inf, _PEERS_REFUSED),
     "limits.gossip_bytes_per_s": UsualRange(65_536, inf, _NO_SYNC),
     "limits.gossip_bytes_per_s_per_peer": UsualRange(10_000, inf, _NO_SYNC),
     "limits.gossip_burst_per_peer": UsualRange(65_536, inf, _NO_SYNC),
     "limits.onion_messages_per_s": UsualRange(5, inf, _NO_OFFERS),
     "limits.onion_messages_per_s_per_peer": UsualRange(2, inf, _NO_OFFERS),
-    "handshakes_per_s": UsualRange(5, inf, _TURNED_AWAY),
+    "handshakes_per_s": UsualRange(5, inf, _PEERS_REFUSED),
     "flush_interval_s": UsualRange(0.1, 3_600, "gossip floods peers, or reaches them too late"),
     "fees.base_msat": UsualRange(0, 1_000_000, _NO_FORWARDS),
     "fees.ppm": UsualRange(0, 50_000, _NO_FORWARDS),

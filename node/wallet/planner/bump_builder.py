@@ -131,7 +131,7 @@ class BumpBuilder:
         own = () if pending is None else (pending,)
         is_doubted = pending is not None and pending.is_doubted
         # a fallback bitcoind's figures for our own transaction are trusted only when time is short
-        is_believed = not (is_doubted and job.pending_bump) or job.wished_per_kw or job.is_urgent
+        is_believed = not (is_doubted and job.pending_bump) or job.requested_per_kw or job.is_urgent
         selection = self._inputs.select(job, target_per_kw, budget_sat, own) if is_believed else None
         if selection is None and pending is not None and is_doubted:  # the other bitcoinds may take it
             own = (replace(pending, fee_sat=0, weight=0, descendant_fee_sat=0),)
@@ -233,7 +233,9 @@ class BumpBuilder:
             paid_sat, inputs = selection.fee_sat, list(selection.inputs)
         elif pending_bump is not None:
             paid_sat, inputs = pending_bump.fee_sat, [coin.utxo for coin in pending_bump.inputs]
-        is_capped = paid_sat + fee_sat(INCREMENT_PER_KW, job.weight) >= job.cap_sat and not job.wished_per_kw
+        is_capped = (
+            paid_sat + fee_sat(INCREMENT_PER_KW, job.weight) >= job.cap_sat and not job.requested_per_kw
+        )
         if is_capped and not any(each.ancestor_weight for each in inputs):
             return
         delay_reason = self.shortage

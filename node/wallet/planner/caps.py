@@ -95,13 +95,15 @@ def _zero_fee_cap_sat(commitment: CommitmentFeeRequest) -> int:
 def htlcs_cap_sat(htlcs: Iterable[HtlcFeeRequest], height: int) -> int:
     hundredths = 0
     for each in htlcs:
-        hundredths += each.sat * _percent(each.deadline_height, height, is_wished=each.wished_per_kw > 0)
+        hundredths += each.sat * _percent(
+            each.deadline_height, height, is_requested=each.requested_per_kw > 0
+        )
     return hundredths // 100
 
 
-def _percent(deadline_height: int | None, height: int, *, is_wished: bool) -> int:
+def _percent(deadline_height: int | None, height: int, *, is_requested: bool) -> int:
     is_last = deadline_height is not None and deadline_height - height <= LAST_BLOCKS
-    return LAST_BUDGET_PERCENT if is_last or is_wished else BUDGET_PERCENT
+    return LAST_BUDGET_PERCENT if is_last or is_requested else BUDGET_PERCENT
 
 
 def ceiling_per_kw(requests: Sequence[FeeRequest], estimate_per_kw: int) -> int:
@@ -122,7 +124,7 @@ def check(
     What it pays for its commitment and for unconfirmed ancestors counts towards its own caps.
     """
     paid_sat, weight = sum(each.sat for each in inputs) - change_sat, bump.selection.weight
-    commitment, wished_per_kw = bump.commitment, max(each.wished_per_kw for each in bump.requests)
+    commitment, requested_per_kw = bump.commitment, max(each.requested_per_kw for each in bump.requests)
     unconfirmed = [*inputs, commitment.funding] if commitment and commitment.funding else inputs
     package_weight = weight + sum({each.outpoint[0]: each.ancestor_weight for each in unconfirmed}.values())
     rbf_sat = 0
@@ -133,20 +135,24 @@ def check(
         rbf_sat = max(evicted_sat, fee_sat(max(rates, default=0) + 1, weight + 4)) + fee_sat(
             INCREMENT_PER_KW, weight
         )
-    feerate_per_kw = max(wished_per_kw, ceiling_per_kw(bump.requests, max(estimates.values())))
+    feerate_per_kw = max(requested_per_kw, ceiling_per_kw(bump.requests, max(estimates.values())))
     cap_sat = max(fee_sat(feerate_per_kw, package_weight), rbf_sat) + DUST_P2WPKH_SAT
     if commitment is None:
         cap_sat = min(cap_sat, htlcs_cap_sat(bump.htlcs, height))
     else:
-        wished_sat = wished_per_kw and max(fee_sat(wished_per_kw, package_weight), rbf_sat) + DUST_P2WPKH_SAT
-        cap_sat = min(cap_sat, max(commitment_cap_sat(commitment, estimates[TARGETS[0]], height), wished_sat))
+        requested_fee_sat = (
+            requested_per_kw and max(fee_sat(requested_per_kw, package_weight), rbf_sat) + DUST_P2WPKH_SAT
+        )
+        cap_sat = min(
+            cap_sat, max(commitment_cap_sat(commitment, estimates[TARGETS[0]], height), requested_fee_sat)
+        )
     _check(paid_sat, cap_sat)
 
 
-def check_sweep(claims: Sequence[ClaimableOutput], paid_sat: int, height: int, *, is_wished: bool) -> None:
+def check_sweep(claims: Sequence[ClaimableOutput], paid_sat: int, height: int, *, is_requested: bool) -> None:
     """As `check`, for a sweep that pays its fee out of what it claims."""
     hundredths = sum(
-        each.sat * _percent(each.deadline_height, height, is_wished=is_wished) for each in claims
+        each.sat * _percent(each.deadline_height, height, is_requested=is_requested) for each in claims
     )
     _check(paid_sat, hundredths // 100 + len(claims))  # each is rounded up
 

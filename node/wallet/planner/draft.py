@@ -59,7 +59,7 @@ class PlanDraft:
         if job.pending_bump is None and job.rival_child is None:
             return target_per_kw > current_per_kw
         is_near = job.deadline_height is not None and job.deadline_height - self.height <= NEAR_BLOCKS
-        is_behind = (is_near or job.wished_per_kw > current_per_kw) and not job.reaches(current_per_kw)
+        is_behind = (is_near or job.requested_per_kw > current_per_kw) and not job.reaches(current_per_kw)
         return is_behind or is_worth_bumping(current_per_kw, target_per_kw)  # bolt5.failing.raise_fee
 
     def is_gain(self, job: BumpJob, current_per_kw: int, reached_per_kw: int) -> bool:

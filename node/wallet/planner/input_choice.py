@@ -41,7 +41,9 @@ class InputChooser:
         self, job: BumpJob, target_per_kw: int, budget_sat: int, replaced: Sequence[ReplaceableTx]
     ) -> FeeInputSelection | None:
         """Select the inputs and fee; None if nothing within the budget would be relayed."""
-        is_capped = job.htlcs or target_per_kw > job.wished_per_kw  # else the operator's feerate is the cap
+        is_capped = (
+            job.htlcs or target_per_kw > job.requested_per_kw
+        )  # else the operator's feerate is the cap
         if is_capped and budget_sat > job.max_fee_sat:
             budget_sat = job.max_fee_sat
         if budget_sat <= 0 or budget_sat + job.paid_sat < fee_sat(MIN_FEERATE_PER_KW, job.weight) - 1:
@@ -66,7 +68,7 @@ class InputChooser:
             selection = select(requirement, selection.inputs, ())
         if selection is None or not replaced:
             return selection
-        is_pressed = job.deadline_height is not None or job.wished_per_kw or job.pending_bump is None
+        is_pressed = job.deadline_height is not None or job.requested_per_kw or job.pending_bump is None
         is_overpaid = not is_pressed and selection.feerate_per_kw > target_per_kw + INCREMENT_PER_KW
         if selection.weight != job.weight:
             least_sat = replacement_sat(requirement, selection.weight)

@@ -58,7 +58,7 @@ class BumpJob(Struct, kw_only=True, gc=False):
     paid_sat: int = 0  # by the commitment and its anchor
     cap_sat: int
     max_fee_sat: int = 0  # for a commitment, the operator's feerate is paid whatever is at stake
-    wished_per_kw: int = 0
+    requested_per_kw: int = 0
     goal_per_kw: int  # the estimate, or the operator's feerate, as far as the cap allows
     need_sat: int  # from the wallet to reach that
     least_sat: int = 0  # ... for its largest HTLC alone
@@ -127,11 +127,11 @@ def of_commitment(commitment: CommitmentFeeRequest, planner_input: PlannerInput)
     deadline = min((each.deadline_height for each in commitment.stakes), default=None)
     estimate_per_kw = cpfp_estimate_per_kw(deadline, planner_input.height, planner_input.estimates)
     weight, paid_sat = commitment.weight + commitment.child_weight, commitment.fee_sat + commitment.anchor_sat
-    wished_per_kw, cap_sat = (
-        commitment.wished_per_kw,
+    requested_per_kw, cap_sat = (
+        commitment.requested_per_kw,
         caps.commitment_cap_sat(commitment, planner_input.estimates[TARGETS[0]], planner_input.height),
     )
-    goal_per_kw = max(wished_per_kw, min(estimate_per_kw, (cap_sat + paid_sat) * 1_000 // weight))
+    goal_per_kw = max(requested_per_kw, min(estimate_per_kw, (cap_sat + paid_sat) * 1_000 // weight))
     child_sat = (
         0 if commitment.feerate_per_kw >= goal_per_kw else max(0, fee_sat(goal_per_kw, weight) - paid_sat)
     )
@@ -164,13 +164,13 @@ def of_commitment(commitment: CommitmentFeeRequest, planner_input: PlannerInput)
         weight=weight,
         paid_sat=paid_sat,
         cap_sat=cap_sat,
-        wished_per_kw=wished_per_kw,
+        requested_per_kw=requested_per_kw,
         goal_per_kw=goal_per_kw,
         need_sat=need_sat,
         least_sat=need_sat,
         later_weight=later_weight,
         later_sat=fee_sat(goal_per_kw, later_weight),
-        max_fee_sat=max(cap_sat, fee_sat(wished_per_kw, weight)),
+        max_fee_sat=max(cap_sat, fee_sat(requested_per_kw, weight)),
         value_per_fee=value_per_fee,
         is_urgent=is_urgent(deadline, planner_input.height),
         # it has to leave time for what spends it
@@ -196,18 +196,19 @@ def of_commitment(commitment: CommitmentFeeRequest, planner_input: PlannerInput)
 
 def of_htlcs(htlcs: Sequence[HtlcFeeRequest], planner_input: PlannerInput) -> BumpJob:
     first, height = htlcs[0], planner_input.height
-    value_sat, weight, wished_per_kw, deadline = 0, BARE_WEIGHT + WALLET_WEIGHT, 0, None
+    value_sat, weight, requested_per_kw, deadline = 0, BARE_WEIGHT + WALLET_WEIGHT, 0, None
     for each in htlcs:
         value_sat += each.sat
         weight += each.weight
-        if each.wished_per_kw:
-            wished_per_kw = max(wished_per_kw, each.wished_per_kw)
+        if each.requested_per_kw:
+            requested_per_kw = max(requested_per_kw, each.requested_per_kw)
         if each.deadline_height is not None and (deadline is None or each.deadline_height < deadline):
             deadline = each.deadline_height
     cap_sat = caps.htlcs_cap_sat(htlcs, height)
     estimate_per_kw = htlc_estimate_per_kw(deadline, height, planner_input.estimates)
     goal_per_kw = min(
-        max(wished_per_kw, estimate_per_kw) if wished_per_kw else estimate_per_kw, cap_sat * 1_000 // weight
+        max(requested_per_kw, estimate_per_kw) if requested_per_kw else estimate_per_kw,
+        cap_sat * 1_000 // weight,
     )
     need_sat = fee_sat(goal_per_kw, weight)
     pending_bump = None if first.pending is None or first.pending.is_rival else first.pending
@@ -221,7 +222,7 @@ def of_htlcs(htlcs: Sequence[HtlcFeeRequest], planner_input: PlannerInput) -> Bu
         deadline_height=deadline,
         weight=weight,
         cap_sat=cap_sat,
-        wished_per_kw=wished_per_kw,
+        requested_per_kw=requested_per_kw,
         goal_per_kw=goal_per_kw,
         need_sat=need_sat,
         least_sat=fee_sat(goal_per_kw, BARE_WEIGHT + first.weight + WALLET_WEIGHT),
@@ -265,7 +266,7 @@ def _is_worth_claiming(htlc: HtlcFeeRequest, market_per_kw: int, height: int) ->
     weight = BARE_WEIGHT + htlc.weight + WALLET_WEIGHT
     if market_per_kw * weight <= htlc.sat * BUDGET_PERCENT * 10:
         return True
-    is_pressing = is_urgent(htlc.deadline_height, height) or bool(htlc.wished_per_kw)
+    is_pressing = is_urgent(htlc.deadline_height, height) or bool(htlc.requested_per_kw)
     return is_pressing and fee_sat(MIN_FEERATE_PER_KW, weight) <= caps.htlcs_cap_sat((htlc,), height)
 
 

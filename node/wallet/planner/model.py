@@ -54,7 +54,7 @@ class FeeRequest(Struct, frozen=True, kw_only=True):
 
     outpoint: Outpoint  # of our anchor, or of the HTLC
     pending: ReplaceableTx | None = None  # spends that in the mempool
-    wished_per_kw: int = 0  # the operator's minimum feerate, from `bump`
+    requested_per_kw: int = 0  # the operator's minimum feerate, from `bump`
     last_per_kw: int = 0  # the last feerate that we tried, accepted or not
     is_passed_over: bool = False  # a block has been mined without it
     avoided: frozenset[bytes] = frozenset()  # txids: the mempool rejected it with an output of these

@@ -253,14 +253,14 @@ class _FeeAllocator:
             pool.take(utxo.outpoint)
         jobs = [job for job in self._untimed if job.request is not None]
         # the operator's feerate was checked against the anchor reserve when it was given
-        self._serve_untimed([job for job in jobs if job.wished_per_kw], None if kept is None else pool.sat)
+        self._serve_untimed([job for job in jobs if job.requested_per_kw], None if kept is None else pool.sat)
         reserve_sat = max(0, self._planner_input.reserve_sat - sum(each.sat for each in kept or ()))
         free_sat, reserve = pool.sat - reserve_sat, pool.covering(reserve_sat, 0) or []
         if len(reserve) < pool.count:  # else its change is split, and the next HTLC may replace the fee bump
             for utxo in reserve:
                 pool.take(utxo.outpoint)
         self._serve_untimed(
-            [job for job in jobs if not job.wished_per_kw], None if kept is None else free_sat
+            [job for job in jobs if not job.requested_per_kw], None if kept is None else free_sat
         )
 
     def _postponed(self) -> list[ChannelExposure]:
@@ -281,7 +281,9 @@ class _FeeAllocator:
         for job in jobs:
             before_sat = job.pending_bump.fee_sat if job.pending_bump else 0
             kept_sat = (
-                0 if job.htlcs or job.wished_per_kw or job.is_truc else max(0, next_close_sat - reserve_sat)
+                0
+                if job.htlcs or job.requested_per_kw or job.is_truc
+                else max(0, next_close_sat - reserve_sat)
             )
             budget_sat = 0 if free_sat is None else max(0, free_sat - kept_sat) + before_sat
             self._draft.split_sat = budget_sat // 4

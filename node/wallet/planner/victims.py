@@ -29,7 +29,7 @@ class VictimFinder:
 
     def candidates(self, job: BumpJob, goal_budget_sat: int) -> Iterator[Victims]:
         """Yield transactions to replace for their UTXOs: fee bumps before withdrawals, and one before several."""
-        assert job.deadline_height is not None, "what can wait replaces nothing but its own bid"
+        assert job.deadline_height is not None, "what can wait replaces nothing but its own pending bump"
         assert job.request is not None, "the others are only saved for"
         lesser = (
             self.lesser_than(job)

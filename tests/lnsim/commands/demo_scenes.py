@@ -97,11 +97,11 @@ def robbed(*, seized: bool = False) -> ViewSnapshot:
     scene = running()
     peers = tuple(replace(peer, usable=peer.usable and peer.name != "bob") for peer in scene.peers)
     theft = BreachState(
-        thief="bob", began_s=80.0, claimed_sat=612_000, stake_sat=480_000, capacity_sat=1_000_000
+        breacher="bob", began_s=80.0, claimed_sat=612_000, stake_sat=480_000, capacity_sat=1_000_000
     )
     if seized:
         theft = replace(theft, seized_sat=999_055, seized_s=82.0)
-    return replace(scene, peers=peers, theft=theft)
+    return replace(scene, peers=peers, breach=theft)
 
 
 def by_onion(health: ProcessHealth = ProcessHealth.UP) -> ViewSnapshot:

@@ -16,10 +16,10 @@ from node.runtime.diagnosis.host import HostMonitor
 
 class FailingStore(FastStore):
     lease_left_s = None
-    is_away = False
+    is_unreachable = False
 
     def commit(self, statements):
-        if self.is_away:
+        if self.is_unreachable:
             raise StoreUnavailable("database: connection refused")
         super().commit(statements)
 
@@ -56,13 +56,13 @@ async def test_an_expired_lease_hides_that_the_frontends_are_gone(bench):
 async def test_a_commit_that_keeps_failing_has_an_alarm_until_it_succeeds(bench, monkeypatch):
     monkeypatch.setattr("node.backend.api.cause_alarms.FAILING_S", 0.0)
     backend = bench.backend
-    backend.store.is_away = True
+    backend.store.is_unreachable = True
     making = asyncio.ensure_future(backend.commands.invoice(amount_msat=1_000))
     await until(lambda: readiness_problems(backend))
     assert readiness_problems(backend) == ["the database does not answer: connection refused"]
     assert await codes(bench) == ["database_unavailable"]
 
-    backend.store.is_away = False
+    backend.store.is_unreachable = False
     await making
     assert (readiness_problems(backend), await codes(bench)) == ([], ["no_frontend"])
 

@@ -109,7 +109,7 @@ async def test_one_interceptor_at_a_time_and_forwards_resume_after_it(road):
         await road.forward(b"t" * 32)
         await listener.answer(listener.heard[0], "fail")
         assert pending(road, road.alice) == 1
-    road.bench.backend.intercepting.on_tick()
+    road.bench.backend.interceptor.on_tick()
     assert pending(road, road.bob) == 0, "it may be back in a moment"
     road.bench.runtime.time_s += RETURN_S
     await road.bench.until(lambda: len(road.channel(road.bob).offered) == 1)
@@ -145,7 +145,7 @@ async def test_killed_and_the_listener_does_not_come_back(road):
         await road.bench.connect(peer, road.bench.frontend(peer.name))
     await road.bench.settle()
     assert pending(road, road.bob) == 0
-    road.bench.backend.intercepting.on_tick()  # from now on it is waited for
+    road.bench.backend.interceptor.on_tick()  # from now on it is waited for
     road.bench.runtime.time_s += RETURN_S
     await road.bench.until(lambda: pending(road, road.bob) == 1)
     await road.bench.settle()
@@ -168,7 +168,7 @@ async def test_an_undecided_htlc_is_failed_before_its_expiry(road):
     async with Listener(road) as listener:
         await to_nowhere(road)
         await road.mine(listener.heard[0]["release_height"] - road.height - 1)
-        road.bench.backend.intercepting.on_tick()
+        road.bench.backend.interceptor.on_tick()
         assert pending(road, road.alice) == 1
         await road.mine(1)
         await road.bench.until(lambda: pending(road, road.alice) == 0)

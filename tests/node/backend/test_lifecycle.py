@@ -11,7 +11,7 @@ STEPS = ("load", "restored", "resume", "on_tick", "beat")
 NOT_STEPS = {
     "membership.load",  # in the constructor
     "circuits.load",  # by htlcs
-    "intercepting.resume",  # of one HTLC
+    "interceptor.resume",  # of one HTLC
     "checkpoints.on_tick",  # by the switchboard
 }
 

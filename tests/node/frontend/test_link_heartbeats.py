@@ -58,4 +58,4 @@ async def test_over_tls_only_an_end_without_a_reason_shortens_the_hold(turned_aw
                 frames.control(LinkRejected("this backend does not lead at the moment"))
             )
         frontend.uplink.connection_lost(None)
-    assert frontend._away_until_s == frontend.runtime.clock_s + hold_s
+    assert frontend._hold_until_s == frontend.runtime.clock_s + hold_s

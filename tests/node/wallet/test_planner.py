@@ -71,12 +71,12 @@ def parent_of(bump):
     return None if bump.is_release else bump.commitment
 
 
-def broadcast(situation, planned):
+def broadcast(planner_input, planned):
     """The situation once the mempool has the plan's bumps, worked out from their inputs and outputs alone."""
-    requests = {each.outpoint: each for each in (*situation.commitments, *situation.htlcs)}
-    coins = {each.utxo.outpoint: each for each in situation.coins}
+    requests = {each.outpoint: each for each in (*planner_input.commitments, *planner_input.htlcs)}
+    coins = {each.utxo.outpoint: each for each in planner_input.coins}
     bids = {each.pending.txid: each.pending for each in requests.values() if each.pending}
-    bids |= {each.txid: each for each in situation.withdrawals}
+    bids |= {each.txid: each for each in planner_input.withdrawals}
     real = {}
     for bump in planned.bumps:
         gone = {each.txid for each in bump.replaces}
@@ -113,11 +113,11 @@ def broadcast(situation, planned):
             requests[each.outpoint] = replace(each, pending=bids[name], last_per_kw=chosen.feerate_per_kw)
     now = [replace(each, pending=each.pending and bids.get(each.pending.txid)) for each in requests.values()]
     return replace(
-        situation,
+        planner_input,
         coins=tuple(coins.values()),
         commitments=[each for each in now if isinstance(each, CommitmentFeeRequest)],
         htlcs=[each for each in now if isinstance(each, HtlcFeeRequest)],
-        withdrawals=[each for each in situation.withdrawals if each.txid in bids],
+        withdrawals=[each for each in planner_input.withdrawals if each.txid in bids],
     )
 
 
@@ -289,10 +289,12 @@ def test_a_revoked_commitment_is_replaced_only_if_cpfp_cannot_confirm_it(changes
 @pytest.mark.parametrize("left", [20, 7, 1])
 @pytest.mark.parametrize(("sat_per_vbyte", "sat"), [(100, 28_000), (300, 80_000), (5_000, 1_400_000)])
 def test_a_child_bids_below_an_estimate_that_may_be_wrong(sat_per_vbyte, sat, left):
-    situation = at(sat_per_vbyte, coin(5_000_000), commitments=[commitment(sat, left=left, balance_sat=0)])
-    (bump,) = plan(situation).bumps
+    planner_input = at(
+        sat_per_vbyte, coin(5_000_000), commitments=[commitment(sat, left=left, balance_sat=0)]
+    )
+    (bump,) = plan(planner_input).bumps
     chosen = bump.selection
-    caps.check(bump, chosen.inputs, sum(chosen.change_sat), HEIGHT, situation.estimates)
+    caps.check(bump, chosen.inputs, sum(chosen.change_sat), HEIGHT, planner_input.estimates)
     assert chosen.feerate_per_kw >= 5_000
     # a block that takes the child has room for the claim at the child's own feerate
     own_per_kw = min((chosen.fee_sat + ANCHOR_SAT) * 1_000 // CHILD_WEIGHT, 250_000)
@@ -341,8 +343,8 @@ def test_a_claim_doubts_the_estimate_after_a_missed_block_and_spares_another_in_
 
 
 def test_an_absurd_estimate_counts_as_the_highest_feerate():
-    situation = at(5_000, coin(5_000_000), commitments=[commitment(1_400_000, balance_sat=0)])
-    (bump,) = plan(situation).bumps
+    planner_input = at(5_000, coin(5_000_000), commitments=[commitment(1_400_000, balance_sat=0)])
+    (bump,) = plan(planner_input).bumps
     assert bump.selection.feerate_per_kw == 250_000
 
 
@@ -355,14 +357,18 @@ def test_a_commitment_with_htlcs_that_gets_no_child_has_an_obstacle(sat, left):
 
 def test_no_refused_transaction_is_planned_again():
     for seed in range(40):
-        *_, (situation, _) = spike(seed, truc_share=0.2)
-        situation, refusals, tried = replace(situation, height=situation.height + 3), MempoolRefusals(), set()
-        while bumps := plan(refusals.applied(situation)).bumps:
+        *_, (planner_input, _) = spike(seed, truc_share=0.2)
+        planner_input, refusals, tried = (
+            replace(planner_input, height=planner_input.height + 3),
+            MempoolRefusals(),
+            set(),
+        )
+        while bumps := plan(refusals.applied(planner_input)).bumps:
             bump = bumps[0]
             way = bump.requests[0].outpoint, bump.is_release, *spent(bump), *(tx.txid for tx in bump.replaces)
             assert (way, bump.selection.fee_sat) not in tried, seed
             tried.add((way, bump.selection.fee_sat))
-            refusals.note(bump, situation)
+            refusals.note(bump, planner_input)
 
 
 def test_an_idle_child_is_replaced_where_its_change_would_cost_more():
@@ -379,8 +385,8 @@ def rival(fee_sat):
 @pytest.mark.parametrize("wallet_sat", [[25_000, 10**8], [25_000] * 8])
 def test_a_small_utxo_does_not_keep_a_rival_from_being_outbid(wallet_sat):
     for fee_sat in range(2_000, 36_000, 2_000):
-        situation = at(10, *map(coin, wallet_sat), htlcs=[htlc(900_000, 3, pending=rival(fee_sat))])
-        assert plan(situation).bumps, fee_sat
+        planner_input = at(10, *map(coin, wallet_sat), htlcs=[htlc(900_000, 3, pending=rival(fee_sat))])
+        assert plan(planner_input).bumps, fee_sat
 
 
 def test_a_small_utxo_does_not_keep_a_child_from_paying_for_the_funding():
@@ -391,9 +397,11 @@ def test_a_small_utxo_does_not_keep_a_child_from_paying_for_the_funding():
 
 def test_the_check_accepts_the_least_that_outbids_any_rival():
     for fee_sat in range(1_000, 1_000_000, 9_000):
-        situation = at(10, coin(10**8), htlcs=[htlc(5_000_000, 3, pending=rival(fee_sat))])
-        (bump,) = plan(situation).bumps
-        caps.check(bump, bump.selection.inputs, sum(bump.selection.change_sat), HEIGHT, situation.estimates)
+        planner_input = at(10, coin(10**8), htlcs=[htlc(5_000_000, 3, pending=rival(fee_sat))])
+        (bump,) = plan(planner_input).bumps
+        caps.check(
+            bump, bump.selection.inputs, sum(bump.selection.change_sat), HEIGHT, planner_input.estimates
+        )
 
 
 def test_the_fee_that_a_fallback_reports_for_our_bid_is_not_paid_while_there_is_time():
@@ -416,22 +424,22 @@ def test_a_transaction_that_cannot_be_broadcast_takes_no_utxo():
 
 
 def test_the_check_before_a_broadcast_counts_what_is_paid_for_ancestors():
-    situation = at(20, parent := coin(9_000_000, 7_000), htlcs=[htlc(900_000)])
-    (bump,) = plan(situation).bumps
-    caps.check(bump, [parent.utxo], 9_000_000 - 450_000, HEIGHT, situation.estimates)
+    planner_input = at(20, parent := coin(9_000_000, 7_000), htlcs=[htlc(900_000)])
+    (bump,) = plan(planner_input).bumps
+    caps.check(bump, [parent.utxo], 9_000_000 - 450_000, HEIGHT, planner_input.estimates)
     with pytest.raises(Refused, match="above its cap of 450000 sat"):
-        caps.check(bump, [parent.utxo], 9_000_000 - 450_001, HEIGHT, situation.estimates)
+        caps.check(bump, [parent.utxo], 9_000_000 - 450_001, HEIGHT, planner_input.estimates)
     with pytest.raises(Refused, match="above its cap of 27"):
-        caps.check(bump, [coin(9_000_000).utxo], 9_000_000 - 30_000, HEIGHT, situation.estimates)
+        caps.check(bump, [coin(9_000_000).utxo], 9_000_000 - 30_000, HEIGHT, planner_input.estimates)
 
 
 def test_leaving_out_the_change_output_does_not_lift_the_feerate_above_its_cap():
     for sat in range(20_000, 32_000, 250):
-        situation = at(20, coin(sat), htlcs=[htlc(5_000_000, 3)])
-        (bump,) = plan(situation).bumps
+        planner_input = at(20, coin(sat), htlcs=[htlc(5_000_000, 3)])
+        (bump,) = plan(planner_input).bumps
         chosen = bump.selection
         assert chosen.fee_sat - 294 <= 5 * 20 * chosen.weight / 4 + 1, sat
-        caps.check(bump, chosen.inputs, sum(chosen.change_sat), HEIGHT, situation.estimates)
+        caps.check(bump, chosen.inputs, sum(chosen.change_sat), HEIGHT, planner_input.estimates)
 
 
 def test_only_what_can_pay_counts_as_payable():
@@ -447,7 +455,7 @@ def drawn(draw, *, is_rich=False, truc_share=0):
         return draw.choice([1, 5, 11, 20, 28, 50, 300])
 
     def wish():
-        return {"wished_per_kw": amount(3, 5) if draw.random() < 0.1 and not is_rich else 0}
+        return {"requested_per_kw": amount(3, 5) if draw.random() < 0.1 and not is_rich else 0}
 
     commitments = [
         commitment(
@@ -489,30 +497,32 @@ def has_deadline(request):
 def spike(seed, **how):
     """Each plan of six blocks that confirm nothing, while the estimate moves and deposits come."""
     draw = random.Random(seed)
-    situation = drawn(draw, **how)
+    planner_input = drawn(draw, **how)
     for _ in range(6):
         for _ in range(12):
-            yield situation, (planned := plan(situation))
-            situation = broadcast(situation, planned)
+            yield planner_input, (planned := plan(planner_input))
+            planner_input = broadcast(planner_input, planned)
             if not planned.bumps:
                 break
         else:
             raise AssertionError(f"seed {seed}: its bids keep replacing each other")
-        rate = max(253, int(min(situation.estimates.values()) * draw.choice([0.5, 1, 1.5, 3])))
-        situation = replace(
-            situation,
-            height=situation.height + 1,
+        rate = max(253, int(min(planner_input.estimates.values()) * draw.choice([0.5, 1, 1.5, 3])))
+        planner_input = replace(
+            planner_input,
+            height=planner_input.height + 1,
             estimates={target: rate * draw.choice([1, 1, 1, 1, 8]) for target in TARGETS},  # not monotonic
-            coins=(*situation.coins, *[coin(200_000)] * (draw.random() < 0.2)),
+            coins=(*planner_input.coins, *[coin(200_000)] * (draw.random() < 0.2)),
         )
 
 
 def test_every_plan_can_be_broadcast_and_keeps_to_the_caps():
     for seed in SEEDS:
-        for situation, planned in spike(seed):  # `broadcast` fails on an input that is spent or unknown
+        for planner_input, planned in spike(seed):  # `broadcast` fails on an input that is spent or unknown
             for bump in planned.bumps:
                 chosen, parent = bump.selection, parent_of(bump)
-                caps.check(bump, chosen.inputs, sum(chosen.change_sat), situation.height, situation.estimates)
+                caps.check(
+                    bump, chosen.inputs, sum(chosen.change_sat), planner_input.height, planner_input.estimates
+                )
                 assert min(chosen.change_sat, default=294) >= 294, seed
                 fee_sat = chosen.fee_sat + (ANCHOR_SAT if parent else 0)
                 weight = chosen.weight - (parent.weight if parent else 0)
@@ -527,8 +537,8 @@ def test_every_plan_can_be_broadcast_and_keeps_to_the_caps():
 
 
 def test_no_mempool_chain_grows_beyond_its_limit():
-    situation = at(20, coin(10**9), commitments=[commitment(900_000) for _ in range(60)])
-    after = broadcast(situation, plan(situation))
+    planner_input = at(20, coin(10**9), commitments=[commitment(900_000) for _ in range(60)])
+    after = broadcast(planner_input, plan(planner_input))
     bids = [each.pending for each in after.commitments if each.pending]
     descendants = Counter(name for bid in bids for each in bid.inputs for name in each.ancestor_txids)
     assert max(descendants.values()) == 24
@@ -536,24 +546,24 @@ def test_no_mempool_chain_grows_beyond_its_limit():
 
 
 def test_what_has_a_deadline_gets_as_much_as_if_nothing_else_was_there():
-    def feerates(situation):
-        bumps = plan(situation).bumps
+    def feerates(planner_input):
+        bumps = plan(planner_input).bumps
         return {r.outpoint: b.selection.feerate_per_kw for b in bumps for r in b.requests if has_deadline(r)}
 
     for seed in SEEDS:
-        situation = drawn(random.Random(seed))
+        planner_input = drawn(random.Random(seed))
         alone = replace(
-            situation,
-            commitments=list(filter(has_deadline, situation.commitments)),
-            htlcs=list(filter(has_deadline, situation.htlcs)),
+            planner_input,
+            commitments=list(filter(has_deadline, planner_input.commitments)),
+            htlcs=list(filter(has_deadline, planner_input.htlcs)),
         )
-        assert feerates(situation) == feerates(alone), seed
+        assert feerates(planner_input) == feerates(alone), seed
 
 
 def test_nothing_without_a_deadline_descends_from_a_bid_with_one():
     for seed in SEEDS:
-        for situation, _ in spike(seed):
-            requests = [each for each in (*situation.commitments, *situation.htlcs) if each.pending]
+        for planner_input, _ in spike(seed):
+            requests = [each for each in (*planner_input.commitments, *planner_input.htlcs) if each.pending]
             timed = {each.pending.txid for each in requests if has_deadline(each)}
             for each in requests:
                 if not has_deadline(each):
@@ -562,14 +572,14 @@ def test_nothing_without_a_deadline_descends_from_a_bid_with_one():
 
 def test_a_rich_wallet_lacks_nothing_and_pays_the_estimate_for_what_is_worth_it():
     for seed in SEEDS:
-        situation = drawn(random.Random(seed), is_rich=True)
-        planned, rate = plan(situation), situation.estimates[2]
+        planner_input = drawn(random.Random(seed), is_rich=True)
+        planned, rate = plan(planner_input), planner_input.estimates[2]
         reached = {r.outpoint: b.selection.feerate_per_kw for b in planned.bumps for r in b.requests}
         assert not planned.lacking_sat, seed
-        for each in situation.htlcs:
+        for each in planner_input.htlcs:
             if each.locktime <= HEIGHT and each.sat > 4 * rate:
                 assert reached[each.outpoint] >= rate, seed
-        for each in situation.commitments:
+        for each in planner_input.commitments:
             if sum(stake.sat for stake in each.stakes) > 8 * rate:
                 assert reached.get(each.outpoint, each.feerate_per_kw) >= rate, seed
 
@@ -579,11 +589,13 @@ def test_a_rich_wallet_lacks_nothing_and_pays_the_estimate_for_what_is_worth_it(
 
 def test_every_version_3_bump_keeps_to_the_limits_of_truc_and_to_the_caps():
     for seed in range(60):
-        for situation, planned in spike(seed, truc_share=0.6):
-            closed = {each.utxo.outpoint[0] for each in situation.coins if each.is_truc}
+        for planner_input, planned in spike(seed, truc_share=0.6):
+            closed = {each.utxo.outpoint[0] for each in planner_input.coins if each.is_truc}
             for bump in planned.bumps:
                 chosen, parent = bump.selection, parent_of(bump)
-                caps.check(bump, chosen.inputs, sum(chosen.change_sat), situation.height, situation.estimates)
+                caps.check(
+                    bump, chosen.inputs, sum(chosen.change_sat), planner_input.height, planner_input.estimates
+                )
                 assert closed.isdisjoint(name for name, _ in spent(bump)), seed
                 assert len({each.is_truc for each in bump.requests}) == 1, seed
                 if bump.is_truc:
@@ -664,18 +676,18 @@ def test_a_zero_fee_commitment_waits_for_its_funding():
 
 def test_our_output_of_the_peers_commitment_pays_when_others_have_taken_the_wallet():
     request = zero_fee(commitment(900_000, left=10, is_ours=False), own_output=coin(20_000).utxo)
-    situation = at(40, coin(30_000), commitments=[zero_fee(commitment(9_000_000, left=10)), request])
-    (bump,) = (each for each in plan(situation).bumps if each.commitment.outpoint == request.outpoint)
+    planner_input = at(40, coin(30_000), commitments=[zero_fee(commitment(9_000_000, left=10)), request])
+    (bump,) = (each for each in plan(planner_input).bumps if each.commitment.outpoint == request.outpoint)
     assert (bump.is_self_funded, bump.selection.feerate_per_kw >= 10_000) == (True, True)
-    assert not plan(situation).lacking_sat
+    assert not plan(planner_input).lacking_sat
 
 
 def test_slow_change_is_confirmed_first_since_package_rbf_takes_no_unconfirmed_utxo():
     splice = replace(rival(500), weight=1_000, feerate_per_kw=500)
-    situation = at(40, coin(10**6, 150), commitments=[commitment(900_000, pending=splice)])
-    planned = plan(situation)
+    planner_input = at(40, coin(10**6, 150), commitments=[commitment(900_000, pending=splice)])
+    planned = plan(planner_input)
     assert [each.is_release for each in planned.bumps] == [True]
-    assert not plan(broadcast(situation, planned)).bumps
+    assert not plan(broadcast(planner_input, planned)).bumps
 
 
 @pytest.mark.parametrize(("sat", "is_kept"), [(50_000, True), (400, False)])

@@ -115,7 +115,7 @@ async def _measure(
 ) -> Figures:
     watch = LoopStallMonitor()
 
-    async def wait_for_bids(outpoints: Iterable[frozenset[Outpoint]]) -> None:
+    async def wait_for_sweeps(outpoints: Iterable[frozenset[Outpoint]]) -> None:
         missing = [outpoint for each in outpoints for outpoint in sorted(each)]
 
         async def are_out() -> bool:
@@ -137,9 +137,9 @@ async def _measure(
         commitments = [closing.commitment.hex() for closing in closings]
         await hub.chain.call("generateblock", await hub.miner.call("getnewaddress"), commitments)
         began_s = time.monotonic()
-        await wait_for_bids(closing.urgent for closing in closings)
+        await wait_for_sweeps(closing.urgent for closing in closings)
         urgent_s = time.monotonic() - began_s
-        await wait_for_bids(closing.calm for closing in closings)
+        await wait_for_sweeps(closing.calm for closing in closings)
         await wait_until(has_looked, BLOCK_S, "all claims seen", POLL_S)
         await hub.mine(1)
         await wait_until(all_is_taken, BLOCK_S, "nothing left to claim", POLL_S)

@@ -84,10 +84,10 @@ def _closes(draw: random.Random, channels: int) -> tuple[list[CommitmentFeeReque
     return commitments, htlcs
 
 
-def _next_block(situation: PlannerInput, bumps: list[PlannedBump]) -> PlannerInput:
+def _next_block(planner_input: PlannerInput, bumps: list[PlannedBump]) -> PlannerInput:
     """The next block's input, in which these bumps are in the mempool and unconfirmed."""
-    coins = {each.utxo.outpoint: each for each in situation.coins}
-    htlcs = {each.outpoint: each for each in situation.htlcs}
+    coins = {each.utxo.outpoint: each for each in planner_input.coins}
+    htlcs = {each.outpoint: each for each in planner_input.htlcs}
     for bump in bumps:
         chosen, txid = bump.selection, sha256(bump.name)
         inputs = tuple(coins.pop(each.outpoint) for each in chosen.inputs)
@@ -108,7 +108,7 @@ def _next_block(situation: PlannerInput, bumps: list[PlannedBump]) -> PlannerInp
                 each, pending=pending, last_per_kw=chosen.feerate_per_kw, is_passed_over=True
             )
     return replace(
-        situation,
+        planner_input,
         height=HEIGHT + 1,
         estimates=dict.fromkeys(TARGETS, 2 * FEERATE_PER_KW),
         coins=list(coins.values()),
@@ -116,10 +116,10 @@ def _next_block(situation: PlannerInput, bumps: list[PlannedBump]) -> PlannerInp
     )
 
 
-def _cpu_ms(situation: PlannerInput) -> float:
+def _cpu_ms(planner_input: PlannerInput) -> float:
     times = []
     for _ in range(REPEATS):
         start = time.thread_time()
-        plan_fees(situation)
+        plan_fees(planner_input)
         times.append(time.thread_time() - start)
     return round(1_000 * statistics.median(times), 1)

@@ -262,16 +262,16 @@ class LspCases(LspOrderCases):
     async def _offline(self, client: PeerNode) -> None:
         """A forward waits for a wallet that is back in time; not beyond `hold_s`, near its expiry, or for a public peer."""
         hold_s, loop = self._config.hold_s, asyncio.get_running_loop()
-        async with self._away(client, FINAL_BLOCKS) as payment:
+        async with self._pay_while_offline(client, FINAL_BLOCKS) as payment:
             await asyncio.sleep(hold_s / 2)
         settled(await self._ended(payment, "holds a forward for a wallet that is back"))
-        async with self._away(client, FINAL_BLOCKS) as payment:
+        async with self._pay_while_offline(client, FINAL_BLOCKS) as payment:
             await self._ended(payment, "holds a forward for an offline wallet beyond hold_s", hold_s)
         for node, blocks, what in (
             (client, RELEASE_BLOCKS + 1, f"until {RELEASE_BLOCKS} blocks before its expiry"),
             (self._payee, FINAL_BLOCKS, "for the peer of an announced channel"),
         ):
-            async with self._away(node, blocks) as payment:
+            async with self._pay_while_offline(node, blocks) as payment:
                 held_s = loop.time() + hold_s
                 await asyncio.sleep(NOTICE_S)
                 await self._mine(1)
@@ -279,7 +279,7 @@ class LspCases(LspOrderCases):
                 expect(loop.time() < held_s or not is_calm(self._context), f"holds a forward {what}")
 
     @asynccontextmanager
-    async def _away(self, node: PeerNode, blocks: int) -> AsyncIterator[asyncio.Task[View]]:
+    async def _pay_while_offline(self, node: PeerNode, blocks: int) -> AsyncIterator[asyncio.Task[View]]:
         """A payment to the node, which is offline meanwhile."""
         invoice, expiry = await self._invoice(node), await self._height() + blocks
         offer = await self._for_invoice(node.name, invoice, LATER_MSAT, expiry)

@@ -220,18 +220,20 @@ def _mispriced(claim: ClaimableOutput) -> Iterator[str]:
     """Check the documented fee curve: the estimate for the blocks left, and a premium that grows to the cap."""
     weight, deadline = sweep_weight([claim]), claim.deadline_height
     for left in (60, 30, 14, LAST_BLOCKS + 1, 0) if deadline else (60,):
-        bid = feerate_per_kw(claim, weight, (deadline or 0) - left, ESTIMATES_PER_KW) or 0
+        planned_per_kw = feerate_per_kw(claim, weight, (deadline or 0) - left, ESTIMATES_PER_KW) or 0
         most = min(claim.sat * (950 if left <= LAST_BLOCKS else 500) // weight, MAX_PER_KW)
         if not deadline:
-            least = most = CALM_PER_KW if most >= CALM_PER_KW + 2 else min(bid, most + 2)
+            least = most = CALM_PER_KW if most >= CALM_PER_KW + 2 else min(planned_per_kw, most + 2)
         elif left == 60:
-            least = most = ESTIMATES_PER_KW[24] if most >= ESTIMATES_PER_KW[24] + 2 else min(bid, most + 2)
+            least = most = (
+                ESTIMATES_PER_KW[24] if most >= ESTIMATES_PER_KW[24] + 2 else min(planned_per_kw, most + 2)
+            )
         else:
             start = min(most, ESTIMATES_PER_KW[max(t for t in ESTIMATES_PER_KW if t <= max(2, left))])
             least = most = start + int((most - start) / PREMIUM_GROWTH**left)
-        if most >= MIN_PER_KW and not least - 1 <= bid <= most + 1:
+        if most >= MIN_PER_KW and not least - 1 <= planned_per_kw <= most + 1:
             when = f"{left} blocks before its deadline" if deadline else "without a deadline"
-            yield f"bids {bid:,} sat/kw for its {claim.what} output {when}, instead of {least:,} to {most:,}"
+            yield f"bids {planned_per_kw:,} sat/kw for its {claim.what} output {when}, instead of {least:,} to {most:,}"
 
 
 def _too_late(end: _ChannelCopy) -> Iterator[str]:

@@ -31,7 +31,7 @@ IDLE_SHARE, MAX_IDLE_SAT = 0.05, 10_000  # of the balance, for a CPFP without HT
 MAX_SWEEP_PER_KW = 2_500  # without a deadline
 MIN_ZERO_FEE_PER_KW = 500  # the least cap for its own zero-fee commitment
 ZERO_FEE_WEIGHT, HTLC_OUTPUT_WEIGHT = 776, 172
-FIRST_BID_FACTOR, STEP_FACTOR = 5, 4
+FIRST_BUMP_FACTOR, STEP_FACTOR = 5, 4
 RELAY_PER_KW = 260  # what RBF adds
 TOLERANCE, DUST_SAT = 1.03, 550  # signatures may be shorter than assumed, and change too small for an output
 ESTIMATE_BLOCKS = 3  # for so long the hub may go by an estimate that has fallen
@@ -55,7 +55,9 @@ class FeeCapChecker:
         self._lines = chain
         self._backends = backends
         self._estimates_per_kw: dict[int, int] = {}  # for the next block, by height
-        self._bids: dict[Outpoint, tuple[float, int]] = {}  # the highest package feerate, and its height
+        self._highest_feerates: dict[
+            Outpoint, tuple[float, int]
+        ] = {}  # the highest package feerate, and its height
         self._contested: set[Outpoint] = set()
         self._fees_sat: dict[bytes, int] = {}  # of all that the mempool has had
         self._replaced_sat = 0  # by the transaction that enters next
@@ -95,8 +97,8 @@ class FeeCapChecker:
         per_kw = min(_feerate_per_kw([entry]), _feerate_per_kw([entry, *ancestors]))
         most_per_kw = self._most_per_kw(hub, claimed)
         for each in claimed:
-            if per_kw > self._bids.get(each.outpoint, (0, 0))[0]:
-                self._bids[each.outpoint] = per_kw, self._chain.height
+            if per_kw > self._highest_feerates.get(each.outpoint, (0, 0))[0]:
+                self._highest_feerates[each.outpoint] = per_kw, self._chain.height
         least_sat = self._replaced_sat + RELAY_PER_KW * tx.weight / 1_000
         is_forced = entry.fee_sat <= TOLERANCE * least_sat + DUST_SAT
         if is_forced or any(each.outpoint in self._contested for each in claimed):
@@ -149,14 +151,22 @@ class FeeCapChecker:
         estimate_per_kw = max(*recent, FALLBACK_PER_KW if self._lines.failures else 0)
         if not any(map(_may_have_deadline, claimed)):  # its output may be wanted for the fee of an HTLC
             return max(MAX_SWEEP_PER_KW, estimate_per_kw if any(htlcs_with_deadlines(hub, height)) else 0)
-        bids = [self._bids[each.outpoint] for each in claimed if each.outpoint in self._bids]
+        earlier_feerates = [
+            self._highest_feerates[each.outpoint]
+            for each in claimed
+            if each.outpoint in self._highest_feerates
+        ]
         # a commitment is the first fee offer for its anchor
         parents = (self._chain.mempool.entries.get(each.outpoint[0]) for each in claimed)
-        bids += ((_feerate_per_kw([parent]), parent.height) for parent in parents if parent is not None)
-        grown = (per_kw * STEP_FACTOR ** min(max(0, height - then), MAX_STEPS) for per_kw, then in bids)
+        earlier_feerates += (
+            (_feerate_per_kw([parent]), parent.height) for parent in parents if parent is not None
+        )
+        grown = (
+            per_kw * STEP_FACTOR ** min(max(0, height - then), MAX_STEPS) for per_kw, then in earlier_feerates
+        )
         # a sweep that a failing bitcoind dropped was never seen here, and counts in the hub's favour
         unseen = STEP_FACTOR**MAX_STEPS if self._lines.failures else 1
-        return float(max([FIRST_BID_FACTOR * estimate_per_kw * unseen, *grown]))
+        return float(max([FIRST_BUMP_FACTOR * estimate_per_kw * unseen, *grown]))
 
 
 def _may_have_deadline(claimed: _ClaimedOutput) -> bool:

@@ -191,11 +191,11 @@ class ForwardHandlers(Handlers):
         }
 
     async def intercept(self) -> AsyncIterator[InterceptLine]:
-        self._node.intercepting.check_listener()
+        self._node.interceptor.check_listener()
         return self._intercepted()
 
     async def _intercepted(self) -> AsyncIterator[InterceptLine]:
-        async for held in self._node.intercepting.listen():
+        async for held in self._node.interceptor.listen():
             yield {"forward": None if held is None else _intercepted_htlc(held)}
 
     async def answerforward(
@@ -212,7 +212,7 @@ class ForwardHandlers(Handlers):
             raise Invalid(f"action: {action!r:.40} is unknown; use one of {', '.join(ACTIONS)}")
         key, intercepting = (
             HtlcKey(self._record(channel_id).channel.channel_id, False, htlc_id),
-            self._node.intercepting,
+            self._node.interceptor,
         )
         if (preimage is not None) != (action == "settle"):
             raise Invalid("preimage: is required with the action settle, and allowed with no other")

@@ -116,10 +116,12 @@ class OfferHandlers(Handlers):
             payment = replace(
                 self._bolt12_payment(found, max_fee_msat, max_parts, deadline_s), attempt_id=label
             )
-            return _with_offer(await self._payer.run(payment, begun=_noting(node.once.note, key)), payment)
+            return _with_offer(
+                await self._payer.run(payment, begun=_noting(node.idempotency.note, key)), payment
+            )
 
         asked = (offer, amount_msat, quantity, payer_note)
-        return await self._node.once.run(key, "payoffer", asked, work, resume=self._outcome)
+        return await self._node.idempotency.run(key, "payoffer", asked, work, resume=self._outcome)
 
     async def _outcome(self, payment_hash: str) -> OfferPaymentOutcome:
         """The outcome of a payment that began before the node stopped."""
@@ -188,7 +190,7 @@ class OfferHandlers(Handlers):
             )
             return await self._refund(own)
 
-        return await self._node.once.run(key, "createrefund", (amount_msat, description), work)
+        return await self._node.idempotency.run(key, "createrefund", (amount_msat, description), work)
 
     async def refunds(self, *, after: int | None, before: int | None, count: int) -> list[RefundInfo]:
         found = await self._node.offers.refunding.table.page(arguments.page(after, before, count, MAX_OFFERS))

@@ -61,7 +61,7 @@ class OpeningHandlers(Handlers):
         work = partial(
             self._open, request, await self._overrides(request), tx_options, is_all=funding_sat is None
         )
-        return await self._node.once.run(key, "open", (node_id, funding_sat, push_msat), work)
+        return await self._node.idempotency.run(key, "open", (node_id, funding_sat, push_msat), work)
 
     async def _open(
         self,
@@ -71,7 +71,7 @@ class OpeningHandlers(Handlers):
         *,
         is_all: bool,
     ) -> OpenResult:
-        async with self._node.chain.precedence.own():
+        async with self._node.chain.spend_lock.own():
             if is_all:
                 request, tx_options = await self._largest(request, tx_options)
             async with self._reserve_funds(request):
@@ -130,7 +130,9 @@ class OpeningHandlers(Handlers):
         overrides = [await self._overrides(each) for each in channels]
         tx_options = funding_options(feerate_per_kw, coins, min_confirmations, self._node.chain.floor_per_kw)
         work = partial(self._open_many, channels, overrides, tx_options, checked_label(label))
-        return await self._node.once.run(key, "openmany", tuple(_identity(each) for each in channels), work)
+        return await self._node.idempotency.run(
+            key, "openmany", tuple(_identity(each) for each in channels), work
+        )
 
     async def _open_many(
         self,
@@ -139,7 +141,7 @@ class OpeningHandlers(Handlers):
         tx_options: FundingTxOptions,
         label: str,
     ) -> OpenResult:
-        async with self._node.chain.precedence.own(), self._reserve_funds(*channels):
+        async with self._node.chain.spend_lock.own(), self._reserve_funds(*channels):
             made = await self._open_together(
                 channels, overrides, self._node.openings.batch(len(channels), tx_options)
             )
@@ -220,14 +222,14 @@ class OpeningHandlers(Handlers):
                 if max_fee_sat is None
                 else max_fee_sat
             )
-            async with self._node.chain.precedence.own():
+            async with self._node.chain.spend_lock.own():
                 txid = await self._node.openings.bump(record, feerate_per_kw, most_sat)
             _check_signed(record, txid)
             await self._node.chain.publisher.tried(txid)
             shown = record.channel.channel_id.hex()
             return {"channel_id": shown, "funding_txid": txid[::-1].hex(), "channel_ids": [shown]}
 
-        return await self._node.once.run(key, "bumpopen", (channel_id, feerate_per_kw), work)
+        return await self._node.idempotency.run(key, "bumpopen", (channel_id, feerate_per_kw), work)
 
     async def openpsbt(
         self, *, channels: Sequence[ChannelRequest], timeout_s: int, publish: bool

@@ -62,7 +62,7 @@ class PaymentHandlers(Handlers):
             found, limits = pasted.parse_invoice(bolt11, "bolt11"), (max_fee_msat, max_parts, timeout_s)
             work = partial(self._pay_bolt12, found, amount_msat, *limits, out_channel, attempt_id)
             async with self._payer.reporting_duplicates(found.payment_hash):
-                return await self._node.once.run(key, "pay", (bolt11, amount_msat), work)
+                return await self._node.idempotency.run(key, "pay", (bolt11, amount_msat), work)
         invoice, ends = arguments.invoice(bolt11), (out_channel, in_channel)
         limits, notes = (
             (max_fee_msat, max_parts, timeout_s),
@@ -70,7 +70,7 @@ class PaymentHandlers(Handlers):
         )
         work = partial(self._pay, invoice, amount_msat, *limits, ends, *notes)
         async with self._payer.reporting_duplicates(invoice.payment_hash):
-            return await self._node.once.run(key, "pay", (bolt11, amount_msat), work)
+            return await self._node.idempotency.run(key, "pay", (bolt11, amount_msat), work)
 
     async def _pay_bolt12(
         self,
@@ -145,7 +145,7 @@ class PaymentHandlers(Handlers):
         notes = (attempt_id, custom_records)
         work = partial(self._keysend, node_id, amount_msat, max_fee_msat, timeout_s, secret, *notes)
         async with self._payer.reporting_duplicates(None if secret is None else sha256(secret)):
-            return await self._node.once.run(key, "keysend", (node_id, amount_msat, preimage), work)
+            return await self._node.idempotency.run(key, "keysend", (node_id, amount_msat, preimage), work)
 
     async def _keysend(
         self,
@@ -183,7 +183,9 @@ class PaymentHandlers(Handlers):
         key: str,
     ) -> PaymentOutcome:
         work = partial(self._rebalance, out_channel, in_channel, amount_msat, max_fee_msat, timeout_s)
-        return await self._node.once.run(key, "rebalance", (out_channel, in_channel, amount_msat), work)
+        return await self._node.idempotency.run(
+            key, "rebalance", (out_channel, in_channel, amount_msat), work
+        )
 
     async def _rebalance(
         self, out_channel: str, in_channel: str, amount_msat: int, max_fee_msat: int | None, timeout_s: float

@@ -61,7 +61,7 @@ class RouteHandlers(Handlers):
         return {"half_life_s": HALF_LIFE_S, "max_channel_directions": MAX_ENTRIES}
 
     async def resetpairs(self) -> Empty:
-        self._node.learned.forget()
+        self._node.mission_control.forget()
         return {}
 
     async def probability(self, *, source: str, target: str, amount_msat: int) -> PairProbability:

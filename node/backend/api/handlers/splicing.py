@@ -41,7 +41,7 @@ class SplicingHandlers(Handlers):
             raise Invalid("coins: a splice-out spends no UTXO of the wallet; leave them out")
         options = replace(funding_options(feerate_per_kw, coins, 0), max_fee_sat=max_fee_sat)
         work = partial(self._splice, channel_id, amount_sat, address, options)
-        return await self._node.once.run(key, "splice", (channel_id, amount_sat, address), work)
+        return await self._node.idempotency.run(key, "splice", (channel_id, amount_sat, address), work)
 
     async def _splice(
         self, channel_id: str, amount_sat: int, address: str, options: FundingTxOptions
@@ -55,7 +55,7 @@ class SplicingHandlers(Handlers):
             )
             wanted = SpliceRequest(outputs=(TxOut(-amount_sat, script),))
             node.openings.external.check_not_paid(wanted.outputs)
-        async with node.chain.precedence.own():
+        async with node.chain.spend_lock.own():
             return _result(await node.splicer.splice(record, wanted, options))
 
     async def bumpsplice(
@@ -63,10 +63,10 @@ class SplicingHandlers(Handlers):
     ) -> SpliceResult:
         options = replace(funding_options(feerate_per_kw, None, 0), max_fee_sat=max_fee_sat)
         work = partial(self._bump, channel_id, options)
-        return await self._node.once.run(key, "bumpsplice", (channel_id, feerate_per_kw), work)
+        return await self._node.idempotency.run(key, "bumpsplice", (channel_id, feerate_per_kw), work)
 
     async def _bump(self, channel_id: str, options: FundingTxOptions) -> SpliceResult:
-        async with self._node.chain.precedence.own():
+        async with self._node.chain.spend_lock.own():
             return _result(await self._node.splicer.bump(self._record(channel_id), options))
 
 

@@ -117,7 +117,7 @@ class TransactionHandlers(Handlers):
     ) -> SentTransaction:
         tx_options = funding_options(feerate_per_kw, coins, min_confirmations, self._node.chain.floor_per_kw)
         label = checked_label(label)
-        return await self._node.once.run(
+        return await self._node.idempotency.run(
             key,
             "withdraw",
             (address, amount_sat),
@@ -137,7 +137,7 @@ class TransactionHandlers(Handlers):
         tx_options = funding_options(feerate_per_kw, coins, min_confirmations, self._node.chain.floor_per_kw)
         label = checked_label(label)
         first, *more = _checked(outputs).items()
-        return await self._node.once.run(
+        return await self._node.idempotency.run(
             key,
             "withdrawmany",
             tuple(sorted(outputs.items())),

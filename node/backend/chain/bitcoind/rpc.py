@@ -78,7 +78,7 @@ class BitcoindRpc:
         self._patience_s = patience_s
         self._timeout_s = timeout_s
         self._authorization = ""
-        self._away = self._is_one_of_several = False
+        self._is_unreachable = self._is_one_of_several = False
         self._loading = asyncio.Lock()  # one call loads the wallet, however many miss it
 
     def for_failover(self) -> "BitcoindRpc":
@@ -136,13 +136,13 @@ class BitcoindRpc:
             pause_s = min(2 * pause_s, RETRY_MOST_S)
 
     def _note_unreachable(self, why: str) -> None:
-        if not (self._away or self._is_one_of_several):
-            self._away = True
+        if not (self._is_unreachable or self._is_one_of_several):
+            self._is_unreachable = True
             log.warning("bitcoind_away", why=why, patience_s=self._patience_s)
 
     def _note_reachable(self) -> None:
-        if self._away:
-            self._away = False
+        if self._is_unreachable:
+            self._is_unreachable = False
             log.info("bitcoind_back")
 
     async def _once(self, calls: Sequence[Call]) -> list[BitcoindReply]:

@@ -97,7 +97,7 @@ class CloseModeler:
         sides = [(h, True, h.amount_msat >= limits.offered_msat) for h in offered]
         sides += [(h, False, h.amount_msat >= limits.received_msat) for h in received]
         count = sum(has_output for _, _, has_output in sides)
-        dues = [(self._due(ch, h, is_offered=o, is_ours=is_ours), has) for h, o, has in sides]
+        forecast_htlcs = [(self._due(ch, h, is_offered=o, is_ours=is_ours), has) for h, o, has in sides]
         fee_sat = commitment_fee_sat(form, rate, count)
         cost_sat = fee_sat + 2 * form.anchor_sat
         least_sat = (ch.local if is_ours else ch.remote).dust_limit_sat
@@ -118,8 +118,10 @@ class CloseModeler:
             opener_sat=cost_sat if ch.is_opener else 0,
             balance_sat=ours_sat if ours_sat >= least_sat else 0,
             offered_sat=sum(each.amount_msat for each in offered) // SAT,
-            dust_sat=sum(due.sat for due, has_output in dues if due and due.is_claimed and not has_output),
-            htlcs=tuple(due for due, has_output in dues if due and has_output),
+            dust_sat=sum(
+                due.sat for due, has_output in forecast_htlcs if due and due.is_claimed and not has_output
+            ),
+            htlcs=tuple(due for due, has_output in forecast_htlcs if due and has_output),
             splice=_pending_splice(ch),
         )
 
@@ -170,9 +172,9 @@ class CloseModeler:
                 h for h in ch.received.values() if h.resolution is None and h.cltv_expiry > ch.height
             )
             dust_msat = views.dust(ch, local=is_ours).received_msat
-            dues = (
+            forecast_htlcs = (
                 self._due(ch, h, is_offered=False, is_ours=is_ours)
                 for h in undecided
                 if h.amount_msat >= dust_msat
             )
-            yield from filter(None, dues)
+            yield from filter(None, forecast_htlcs)

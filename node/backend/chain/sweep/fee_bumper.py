@@ -42,9 +42,11 @@ class FeeBumper:
             await self._send_presigned(group[0], pays)
             return
         for batch, target_per_kw in self._contested_batches(group, height, estimates):
-            size = sweep_weight([due.claim for due in batch])
+            size = sweep_weight([sweepable.claim for sweepable in batch])
             share = -(-size // len(batch))  # of the weight, for each output
-            limit_per_kw = sum(rbf_limit_per_kw(due.claim, share, height) for due in batch) // len(batch)
+            limit_per_kw = sum(
+                rbf_limit_per_kw(sweepable.claim, share, height) for sweepable in batch
+            ) // len(batch)
             if (offer := await self._sweeps.offer(batch[0], target_per_kw, limit_per_kw, size)) is not None:
                 await self._sweep(batch, offer.feerate_per_kw, height)
                 self._sweeps.replaced(offer.replaces)
@@ -60,29 +62,33 @@ class FeeBumper:
         If those cannot pay for the replacement, all share it, at the lowest target.
         """
         targets = [
-            (due, target_per_kw)
-            for due in sorted(group, key=lambda due: -due.claim.sat)[:MAX_BATCH_SIZE]
-            if (target_per_kw := target(self._sweeps, due, sweep_weight([due.claim]), height, estimates))
+            (sweepable, target_per_kw)
+            for sweepable in sorted(group, key=lambda sweepable: -sweepable.claim.sat)[:MAX_BATCH_SIZE]
+            if (
+                target_per_kw := target(
+                    self._sweeps, sweepable, sweep_weight([sweepable.claim]), height, estimates
+                )
+            )
         ]
         if not targets:
             return
         highest_per_kw = max(target_per_kw for _, target_per_kw in targets)
         paying = [
-            due
-            for due, target_per_kw in targets
-            if max(target_per_kw, rbf_limit_per_kw(due.claim, input_weight(due.claim), height))
+            sweepable
+            for sweepable, target_per_kw in targets
+            if max(target_per_kw, rbf_limit_per_kw(sweepable.claim, input_weight(sweepable.claim), height))
             >= highest_per_kw
         ]
         yield paying, highest_per_kw
         if len(paying) < len(targets):
-            yield [due for due, _ in targets], min(target_per_kw for _, target_per_kw in targets)
+            yield [sweepable for sweepable, _ in targets], min(target_per_kw for _, target_per_kw in targets)
 
-    async def _send_presigned(self, due: SweepableOutput, pays: TxOut) -> None:
+    async def _send_presigned(self, sweepable: SweepableOutput, pays: TxOut) -> None:
         """Broadcast an HTLC transaction without anchors. Its fee is presigned and cannot be raised."""
-        claim = due.claim
-        if self._sweeps.is_ours(claim.outpoint, due.spender):
+        claim = sweepable.claim
+        if self._sweeps.is_ours(claim.outpoint, sweepable.spender):
             return
-        tx = await signed_by_us([due], unsigned([due], (pays,)))  # bolt5.htlc_txs.agreed_fee
+        tx = await signed_by_us([sweepable], unsigned([sweepable], (pays,)))  # bolt5.htlc_txs.agreed_fee
         await self._sweeps.place([claim], tx, (claim.sat - pays.sat) * 1_000 // weight(tx))
 
     async def sweep_together(self, batch: Sequence[SweepableOutput], height: int, feerate: int) -> None:
@@ -90,16 +96,18 @@ class FeeBumper:
 
         Raises Refused.
         """
-        wanted = max(feerate, *(self._sweeps.min_feerate(due.record) for due in batch))
+        wanted = max(feerate, *(self._sweeps.min_feerate(sweepable.record) for sweepable in batch))
         worth = []
-        for due in batch:
-            if self._sweeps.min_feerate(due.record) or affords(due.claim, sweep_weight([due.claim]), wanted):
-                worth.append(due)
+        for sweepable in batch:
+            if self._sweeps.min_feerate(sweepable.record) or affords(
+                sweepable.claim, sweep_weight([sweepable.claim]), wanted
+            ):
+                worth.append(sweepable)
             else:
-                self._sweeps.note_delay_reason(due.claim, DelayReason.TOO_EXPENSIVE, wanted)
+                self._sweeps.note_delay_reason(sweepable.claim, DelayReason.TOO_EXPENSIVE, wanted)
         if not worth:
             return
-        claims = [due.claim for due in worth]
+        claims = [sweepable.claim for sweepable in worth]
         size = sweep_weight(claims)
         wanted = min(wanted, hard_limit_per_kw(sum(claim.sat for claim in claims), size))
         offer = await self._sweeps.offer(worth[0], wanted, wanted, size)
@@ -108,17 +116,17 @@ class FeeBumper:
             self._sweeps.replaced(offer.replaces)
 
     async def _sweep(self, batch: Sequence[SweepableOutput], feerate: int, height: int) -> None:
-        claims = [due.claim for due in batch]
+        claims = [sweepable.claim for sweepable in batch]
         script = await self._wallet.script_for(claims[0].outpoint, can_wait=claims[0].deadline_height is None)
         whole_sat, size = sum(claim.sat for claim in claims), sweep_weight(claims)
         paid_sat = max(whole_sat - fee_sat(feerate, size), script_dust_sat(script))
         # The fee that the dust limit leaves may be below the minimum relay fee.
         if whole_sat - paid_sat < max(1, fee_sat(min(feerate, MIN_FEERATE_PER_KW), size)):
-            for due in batch:
-                self._sweeps.note_delay_reason(due.claim, DelayReason.TOO_EXPENSIVE, feerate)
+            for sweepable in batch:
+                self._sweeps.note_delay_reason(sweepable.claim, DelayReason.TOO_EXPENSIVE, feerate)
             return
-        is_wished = any(self._sweeps.min_feerate(due.record) for due in batch)
-        caps.check_sweep(claims, whole_sat - paid_sat, height, is_wished=is_wished)
+        is_requested = any(self._sweeps.min_feerate(sweepable.record) for sweepable in batch)
+        caps.check_sweep(claims, whole_sat - paid_sat, height, is_requested=is_requested)
         tx = await signed_by_us(batch, unsigned(batch, (TxOut(paid_sat, script),)))
         await self._sweeps.place(claims, tx, min(feerate, (whole_sat - paid_sat) * 1_000 // size))
 
@@ -129,9 +137,13 @@ def contested_groups(contested: Sequence[SweepableOutput]) -> list[list[Sweepabl
     The peer's fee for all of them may be above the cap of each, and separate replacements would each pay it.
     """
 
-    def key(due: SweepableOutput) -> Hashable:
-        is_alone = due.spender is None or due.claim.pays is not None or due.claim.htlc_id is not None
-        return due.claim.outpoint if is_alone else due.spender
+    def key(sweepable: SweepableOutput) -> Hashable:
+        is_alone = (
+            sweepable.spender is None
+            or sweepable.claim.pays is not None
+            or sweepable.claim.htlc_id is not None
+        )
+        return sweepable.claim.outpoint if is_alone else sweepable.spender
 
     return _grouped(contested, key)
 
@@ -140,44 +152,46 @@ def batches(uncontested: Sequence[SweepableOutput]) -> list[list[SweepableOutput
     """Group uncontested outputs into batches. Outputs with the same mempool spender stay together."""
     return [
         group[at : at + MAX_BATCH_SIZE]
-        for group in _grouped(uncontested, lambda due: due.spender)
+        for group in _grouped(uncontested, lambda sweepable: sweepable.spender)
         for at in range(0, len(group), MAX_BATCH_SIZE)
     ]
 
 
 def _grouped(
-    dues: Sequence[SweepableOutput], key: Callable[[SweepableOutput], Hashable]
+    sweepables: Sequence[SweepableOutput], key: Callable[[SweepableOutput], Hashable]
 ) -> list[list[SweepableOutput]]:
     groups: dict[Hashable, list[SweepableOutput]] = {}
-    for due in dues:
-        groups.setdefault(key(due), []).append(due)
+    for sweepable in sweepables:
+        groups.setdefault(key(sweepable), []).append(sweepable)
     return list(groups.values())
 
 
 def target(
-    sweeps: SweepTxTracker, due: SweepableOutput, size: int, height: int, estimates: Mapping[int, int]
+    sweeps: SweepTxTracker, sweepable: SweepableOutput, size: int, height: int, estimates: Mapping[int, int]
 ) -> int | None:
     """The feerate for an output that the peer can spend too; None where it is not worth its fee now."""
-    claim = due.claim
+    claim = sweepable.claim
     wanted = sweeps.paced(
         claim.outpoint, feerate_per_kw(claim, size, height, estimates) or 0, height, estimates
     )
-    wanted = max(wanted, min(sweeps.min_feerate(due.record), hard_limit_per_kw(claim.sat, size)))
+    wanted = max(wanted, min(sweeps.min_feerate(sweepable.record), hard_limit_per_kw(claim.sat, size)))
     if not wanted:
-        sweeps.note_delay_reason(due.claim, DelayReason.TOO_EXPENSIVE, estimates[min(estimates)])
+        sweeps.note_delay_reason(sweepable.claim, DelayReason.TOO_EXPENSIVE, estimates[min(estimates)])
     return wanted or None
 
 
 def unsigned(batch: Sequence[SweepableOutput], outputs: Sequence[TxOut], more: Sequence[TxIn] = ()) -> bytes:
     """An unsigned transaction whose first inputs are the claims."""
-    inputs = [TxIn(*due.claim.outpoint, due.claim.sequence) for due in batch]  # bolt5.revoked.separate
+    inputs = [
+        TxIn(*sweepable.claim.outpoint, sweepable.claim.sequence) for sweepable in batch
+    ]  # bolt5.revoked.separate
     first = batch[0].claim
     return Transaction(first.version, (*inputs, *more), tuple(outputs), first.locktime).serialize()
 
 
 async def signed_by_us(batch: Sequence[SweepableOutput], tx: bytes) -> bytes:
     """Sign the claims' inputs, which come first, yielding to the event loop after each."""
-    for index, due in enumerate(batch):
-        tx = signed(due.record.channel, due.record.keys, due.claim, tx, index)
+    for index, sweepable in enumerate(batch):
+        tx = signed(sweepable.record.channel, sweepable.record.keys, sweepable.claim, tx, index)
         await asyncio.sleep(0)
     return tx

@@ -42,7 +42,7 @@ class WalletFeeDemand(Struct, frozen=True, kw_only=True):
     height: int
     estimates: Mapping[int, int]
     stuck: Sequence[UnconfirmedCommitment]  # each with an anchor
-    dues: Sequence[SweepableOutput]
+    sweepables: Sequence[SweepableOutput]
     later: Sequence[ClaimableOutput]  # HTLC transactions that are still timelocked
     timed: Sequence[ClaimableOutput]  # all due ones with a deadline, also those that bitcoind calls spent
     exposures: Sequence[ChannelExposure]
@@ -51,7 +51,7 @@ class WalletFeeDemand(Struct, frozen=True, kw_only=True):
     def targets(self) -> dict[Outpoint, UnconfirmedCommitment | SweepableOutput]:
         """The commitments and outputs, keyed by the outpoint of their planner request."""
         found: dict[Outpoint, UnconfirmedCommitment | SweepableOutput] = {
-            due.claim.outpoint: due for due in self.dues
+            sweepable.claim.outpoint: sweepable for sweepable in self.sweepables
         }
         return found | {each.anchor.outpoint: each for each in self.stuck if each.anchor}
 
@@ -110,7 +110,10 @@ class PlannerInputBuilder:
             self._shared = await shared.states(demand.stuck, spenders)
             spenders |= {anchor: state.our_child for anchor, state in self._shared.items()}
         except Refused:
-            spenders = {each: bid.txid if (bid := self._sweeps.get(each)) else None for each in anchors}
+            spenders = {
+                each: pending_sweep.txid if (pending_sweep := self._sweeps.get(each)) else None
+                for each in anchors
+            }
         self._children = {each: txid for each, txid in spenders.items() if txid}
         for stuck in demand.stuck:
             if stuck.anchor is None or (txid := self._children.get(anchor := stuck.anchor.outpoint)) is None:
@@ -119,12 +122,16 @@ class PlannerInputBuilder:
             self.spends[anchor] = known[anchor] if is_known else await self._spends(txid)
             await self._link(txid, [each for each in self.spends[anchor] if each[0] != anchor[0]])
             self._truc |= {txid} if stuck.is_truc else set()
-        claimed = {due.claim.outpoint for due in demand.dues}
-        for due in demand.dues:
-            ours = due.spender if self._sweeps.is_ours(due.claim.outpoint, due.spender) else None
+        claimed = {sweepable.claim.outpoint for sweepable in demand.sweepables}
+        for sweepable in demand.sweepables:
+            ours = (
+                sweepable.spender
+                if self._sweeps.is_ours(sweepable.claim.outpoint, sweepable.spender)
+                else None
+            )
             if ours and ours not in self._inputs:
                 await self._link(ours, await self._spends(ours) - claimed)
-                self._truc |= {ours} if due.claim.version == TRUC_VERSION else set()
+                self._truc |= {ours} if sweepable.claim.version == TRUC_VERSION else set()
         taken = reserved.union(self._publisher.claim_coins, *self.spends.values())
         self._free = await self._coins.listed(self._mempool, taken)
 
@@ -172,14 +179,14 @@ class PlannerInputBuilder:
             map(self._publisher.is_funding, self._publisher.spenders_of(outpoint))
         )
 
-    async def situation(self) -> PlannerInput:
+    async def planner_input(self) -> PlannerInput:
         demand, mempool = self._demand, self._mempool
         # a child of a sweep would raise the price of its replacements, which only a deadline justifies
         sweeps = frozenset(txid for txid, why in self._publisher.waiting.items() if why == CLAIM)
         sweeps -= self._inputs.keys()
         commitments = [await self._commitment(each) for each in demand.stuck]
         pendings: dict[bytes, ReplaceableTx] = {}
-        htlcs = [htlc for due in demand.dues if (htlc := await self._htlc(due, pendings))]
+        htlcs = [htlc for sweepable in demand.sweepables if (htlc := await self._htlc(sweepable, pendings))]
         # an output that looks spent may have been reorged, and the peer's spend may leave the mempool
         requested = {each.outpoint for each in htlcs}
         dropped = (
@@ -256,17 +263,19 @@ class PlannerInputBuilder:
         )
 
     async def _htlc(
-        self, due: SweepableOutput, pendings: dict[bytes, ReplaceableTx]
+        self, sweepable: SweepableOutput, pendings: dict[bytes, ReplaceableTx]
     ) -> HtlcFeeRequest | None:
-        outpoint, txid, pending = due.claim.outpoint, due.spender, None
+        outpoint, txid, pending = sweepable.claim.outpoint, sweepable.spender, None
         if txid is not None and self._sweeps.is_ours(outpoint, txid):
             pending = pendings[txid] = pendings.get(txid) or await self._ours(outpoint, txid)
-        elif txid is not None and not self._sweeps.is_left_to_peer(due):
+        elif txid is not None and not self._sweeps.is_left_to_peer(sweepable):
             pending = replace(await self._mempool.pending(txid, ()), is_rival=True)
         elif txid is not None and self._client.is_trusted:  # a fallback may have made it up
             return None
-        found = replace(htlc_of(due.claim), pending=pending, is_rejected=outpoint in self._sweeps.rejected)
-        return self._with_history(found, due.record)
+        found = replace(
+            htlc_of(sweepable.claim), pending=pending, is_rejected=outpoint in self._sweeps.rejected
+        )
+        return self._with_history(found, sweepable.record)
 
     async def _ours(self, outpoint: Outpoint, txid: bytes) -> ReplaceableTx:
         pending = await self._mempool.pending(txid, self._inputs.get(txid, ()))
@@ -277,5 +286,7 @@ class PlannerInputBuilder:
 
     def _with_history(self, request: R, record: ChannelRecord) -> R:
         last_per_kw, is_passed_over = self._sweeps.last(request.outpoint, self._demand.height)
-        wished = self._sweeps.min_feerate(record)
-        return replace(request, wished_per_kw=wished, last_per_kw=last_per_kw, is_passed_over=is_passed_over)
+        requested_per_kw = self._sweeps.min_feerate(record)
+        return replace(
+            request, requested_per_kw=requested_per_kw, last_per_kw=last_per_kw, is_passed_over=is_passed_over
+        )

@@ -54,7 +54,7 @@ class SweepTxTracker:
     def __init__(self, client: ChainClient, publisher: TxPublisher) -> None:
         self._client = client
         self._publisher = publisher
-        self._bids: dict[Outpoint, SweepTx] = {}
+        self._pending_sweeps: dict[Outpoint, SweepTx] = {}
         self._offered: dict[
             Outpoint, tuple[int, int]
         ] = {}  # the last feerate, accepted or not, and its height
@@ -66,10 +66,10 @@ class SweepTxTracker:
         self.delay_reasons: dict[Outpoint, str] = {}  # why an output has no sweep, for display
 
     def get(self, outpoint: Outpoint) -> SweepTx | None:
-        return self._bids.get(outpoint)
+        return self._pending_sweeps.get(outpoint)
 
     def is_ours(self, outpoint: Outpoint, spender: bytes | None) -> bool:
-        known = self._bids.get(outpoint)
+        known = self._pending_sweeps.get(outpoint)
         return known is not None and known.txid == spender
 
     def set_min_feerate(self, record: ChannelRecord, feerate_per_kw: int) -> None:
@@ -81,7 +81,7 @@ class SweepTxTracker:
 
     def keep(self, outpoints: Collection[Outpoint]) -> None:
         """Forget all outputs but these: a block has spent them, or a reorg has removed them."""
-        for known in (self._bids, self._offered, self.rejected, self.delay_reasons):
+        for known in (self._pending_sweeps, self._offered, self.rejected, self.delay_reasons):
             for outpoint in known.keys() - outpoints:
                 del known[outpoint]
 
@@ -128,7 +128,7 @@ class SweepTxTracker:
             await self._recognize(claim, spender)
         stored = self._publisher.claims_of(outpoint)
         self._publisher.drop_claims(txid for txid in stored if txid != spender)
-        if (known := self._bids.pop(outpoint, None)) is not None:
+        if (known := self._pending_sweeps.pop(outpoint, None)) is not None:
             self._offered.setdefault(outpoint, (known.feerate_per_kw, 0))
         if spender is not None and spender in stored:
             entry = await self.entry(spender)
@@ -149,12 +149,12 @@ class SweepTxTracker:
 
     def adopt(self, outpoint: Outpoint, sweep: SweepTx) -> None:
         """Track a sweep that was broadcast elsewhere, or before a restart."""
-        self._bids[outpoint] = sweep
+        self._pending_sweeps[outpoint] = sweep
         self._offered.setdefault(outpoint, (sweep.feerate_per_kw, 0))
 
     def forget(self, outpoint: Outpoint) -> None:
         """Our spend of this output is not in the mempool, or no longer."""
-        self._bids.pop(outpoint, None)
+        self._pending_sweeps.pop(outpoint, None)
 
     async def entry(self, txid: bytes) -> MempoolEntry | None:
         """The mempool entry. None also if the lookup fails: bitcoind then judges our replacement."""
@@ -186,38 +186,46 @@ class SweepTxTracker:
         elif delay_reason is DelayReason.OUTBID:
             log.warning("not_worth_more", what=claim.what, sat=claim.sat, feerate_per_kw=feerate_per_kw)
 
-    def is_left_to_peer(self, due: SweepableOutput) -> bool:
+    def is_left_to_peer(self, sweepable: SweepableOutput) -> bool:
         """Whether to leave the peer's spend alone, since it reveals a preimage that settles upstream."""
-        if due.claim.htlc_id is not None:
-            self.delay_reasons[due.claim.outpoint] = "claimed by the peer with the preimage"
-        return due.claim.htlc_id is not None
+        if sweepable.claim.htlc_id is not None:
+            self.delay_reasons[sweepable.claim.outpoint] = "claimed by the peer with the preimage"
+        return sweepable.claim.htlc_id is not None
 
     def offered(self, outpoint: Outpoint, feerate_per_kw: int) -> None:
         """Record an attempted feerate. Only blocks above bitcoind's tip count as missed."""
         last, last_height = self._offered.get(outpoint, (0, self.tip_height))
         self._offered[outpoint] = feerate_per_kw, self.tip_height if feerate_per_kw > last else last_height
 
-    async def offer(self, due: SweepableOutput, wanted: int, most: int, weight: int) -> SweepProposal | None:
+    async def offer(
+        self, sweepable: SweepableOutput, wanted: int, most: int, weight: int
+    ) -> SweepProposal | None:
         """The next sweep's feerate; None if the pending one will do, or RBF costs more than `most`."""
-        claim, outpoint = due.claim, due.claim.outpoint
-        if due.spender is None:  # an eviction must not reset the feerate
+        claim, outpoint = sweepable.claim, sweepable.claim.outpoint
+        if sweepable.spender is None:  # an eviction must not reset the feerate
             return SweepProposal(
                 max(wanted, min(most, MAX_FEERATE_PER_KW, self._offered.get(outpoint, (0, 0))[0]))
             )
-        is_rival = not self.is_ours(outpoint, due.spender)
-        if is_rival and self.is_left_to_peer(due):
+        is_rival = not self.is_ours(outpoint, sweepable.spender)
+        if is_rival and self.is_left_to_peer(sweepable):
             return self._if_untrusted(wanted)
         if not is_rival:
-            paid_per_kw = self._bids[outpoint].feerate_per_kw
-            is_below_minimum = paid_per_kw + INCREMENT_PER_KW <= min(wanted, self.min_feerate(due.record))
+            paid_per_kw = self._pending_sweeps[outpoint].feerate_per_kw
+            is_below_minimum = paid_per_kw + INCREMENT_PER_KW <= min(
+                wanted, self.min_feerate(sweepable.record)
+            )
             if not is_below_minimum and not is_worth_bumping(paid_per_kw, wanted):
                 return None
-        entry = await self.entry(due.spender)
+        entry = await self.entry(sweepable.spender)
         if entry is None:
             return SweepProposal(wanted)
         least = entry.feerate_per_kw + INCREMENT_PER_KW
         needed = max(least, -(-entry.descendant_fee_sat * 1_000 // weight) + INCREMENT_PER_KW)
-        must = is_rival or is_urgent(claim.deadline_height, self.tip_height) or self.min_feerate(due.record)
+        must = (
+            is_rival
+            or is_urgent(claim.deadline_height, self.tip_height)
+            or self.min_feerate(sweepable.record)
+        )
         if needed > max(wanted, most if must else 0):
             if is_rival:
                 self.note_delay_reason(claim, DelayReason.OUTBID, needed)
@@ -244,7 +252,7 @@ class SweepTxTracker:
             raise
         sweep = SweepTx(txid_of(tx), feerate_per_kw)
         for claim in claims:
-            self._bids[claim.outpoint] = sweep
+            self._pending_sweeps[claim.outpoint] = sweep
             self.delay_reasons.pop(claim.outpoint, None)
             self.rejected.pop(claim.outpoint, None)
         log.info(

@@ -121,26 +121,26 @@ class Sweeper:
         self._height = 0
         self._wallet = wallet
         self._paired_htlc = paired_htlc
-        self._bids = SweepTxTracker(client, publisher)
-        self._fee_bumper = FeeBumper(self._bids, wallet)
+        self._sweeps = SweepTxTracker(client, publisher)
+        self._fee_bumper = FeeBumper(self._sweeps, wallet)
         self._bumps = WalletFeeBumper(
-            journal, client, wallets, wallet, fundings, publisher, self._bids, self._tried
+            journal, client, wallets, wallet, fundings, publisher, self._sweeps, self._tried
         )
         self.coins = self._bumps.coins
-        self.shared_anchors = SharedAnchorPoller(runtime, client, self._bids, self.look)
+        self.shared_anchors = SharedAnchorPoller(runtime, client, self._sweeps, self.look)
         self._estimates = dict[int, int]()  # by target: the last that bitcoind gave
         self._tidied_height = 0
         self._retries = 0  # since the last block
         self._is_incomplete = False  # the last round met a failure that may pass before the next block
         self._has_failed = False  # ... or a bug of ours
         self.open = SweepSummary()
-        self.cheated = 0  # revoked commitments seen since the start
+        self.breaches = 0  # revoked commitments seen since the start
         self._is_running = self._is_asked = False
         self._rounds: asyncio.Task[None] | None = None
         self._put_off = 0  # height at which uncontested sweeps began to wait for a batch
 
     def start(self, height: int) -> None:
-        self._height = self._bids.start_height = height
+        self._height = self._sweeps.start_height = height
 
     @property
     def needs_wallet_soon(self) -> bool:
@@ -164,8 +164,8 @@ class Sweeper:
 
         Raises Refused if a round can raise nothing. The minimum stays even then, for a deposit or a later sweep.
         """
-        manual = ManualBump(self._bids, record, self._claims(record), self._height, feerate_per_kw)
-        self._bids.set_min_feerate(record, feerate_per_kw)
+        manual = ManualBump(self._sweeps, record, self._claims(record), self._height, feerate_per_kw)
+        self._sweeps.set_min_feerate(record, feerate_per_kw)
         self.look()
         assert self._rounds is not None, "it has just been started"
         is_done, _ = await asyncio.wait({self._rounds}, timeout=BUMP_ANSWER_S)
@@ -182,9 +182,9 @@ class Sweeper:
     def pending(self, record: ChannelRecord) -> list[PendingSweep]:
         """As `overview`, with our anchor while the commitment is unconfirmed."""
         anchor = unconfirmed_commitment(record).anchor if has_unconfirmed_commitment(record.channel) else None
-        wished = self._bids.min_feerate(record) or None
+        requested_per_kw = self._sweeps.min_feerate(record) or None
         return [
-            {**self._shown(claim), "from_height": claim.from_height, "bumped_per_kw": wished}
+            {**self._shown(claim), "from_height": claim.from_height, "bumped_per_kw": requested_per_kw}
             for claim in (*self._claims(record), *filter(None, [anchor]))
         ]
 
@@ -197,21 +197,21 @@ class Sweeper:
         return self._paired_htlc(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
     def _shown(self, claim: ClaimableOutput) -> SweepInfo:
-        bid = self._bids.get(claim.outpoint)
+        pending_sweep = self._sweeps.get(claim.outpoint)
         if claim.from_height > self._height + 1:
             state = f"waits for block {claim.from_height}"
-        elif bid is not None:
+        elif pending_sweep is not None:
             state = "waits for a block"
         else:
-            state = self._bids.delay_reasons.get(claim.outpoint, "not bid for yet")
+            state = self._sweeps.delay_reasons.get(claim.outpoint, "not bid for yet")
         return {
             "what": claim.what,
             "sat": claim.sat,
             "outpoint": f"{claim.txid[::-1].hex()}:{claim.output_index}",
             "state": state,
             "deadline_height": claim.deadline_height,
-            "txid": bid.txid[::-1].hex() if bid else None,
-            "feerate_per_kw": bid.feerate_per_kw if bid else None,
+            "txid": pending_sweep.txid[::-1].hex() if pending_sweep else None,
+            "feerate_per_kw": pending_sweep.feerate_per_kw if pending_sweep else None,
         }
 
     # breaches
@@ -232,7 +232,7 @@ class Sweeper:
             except Refused as error:  # the rest of the channel does not wait for it
                 log.warning("not_looked_up", channel=channel_id.hex(), error=str(error))
                 continue
-            self.cheated += 1  # counted once, however often the lookup was retried
+            self.breaches += 1  # counted once, however often the lookup was retried
             self._channels.apply(record, ev.RevocationLogLoaded(gone, *old))
 
     def _held_at(self, channel_id: ChannelId, number: int) -> tuple[tuple[bytes, ...], tuple[bytes, ...]]:
@@ -281,7 +281,7 @@ class Sweeper:
         due, stuck = read.due, read.stuck
         outpoints = frozenset(claim.outpoint for _, claim in due)
         anchors = frozenset(each.anchor.outpoint for each in read.bumpable if each.anchor)
-        self._bids.keep(outpoints | anchors)
+        self._sweeps.keep(outpoints | anchors)
         self._wallet.keep(outpoints | anchors)
         self._publisher.set_claimable(outpoints)
         self.shared_anchors.watch(read.bumpable)
@@ -294,8 +294,8 @@ class Sweeper:
                 log.warning("no_claims_now", error=str(error))
                 self._is_incomplete = True
         self._report(due, stuck, self._bumps.lacking_sat, has_failed=self._has_failed)
-        self._is_asked |= self._bids.has_evicted
-        self._bids.has_evicted = False
+        self._is_asked |= self._sweeps.has_evicted
+        self._sweeps.has_evicted = False
         self._is_incomplete |= self._bumps.is_incomplete
         if self._tidied_height != self._height and self._wallet.problem is None:
             self._tidied_height = self._height
@@ -322,7 +322,7 @@ class Sweeper:
             lacking_sat=lacking_sat,
             has_failed=has_failed,
             rejected=sum(
-                is_urgent(claim.deadline_height, self._height) and claim.outpoint in self._bids.rejected
+                is_urgent(claim.deadline_height, self._height) and claim.outpoint in self._sweeps.rejected
                 for _, claim in due
             ),
             claims=len(due),
@@ -344,12 +344,14 @@ class Sweeper:
         them.
         """
         estimates = await self._estimate()
-        self._bids.tip_height = height
+        self._sweeps.tip_height = height
         with suppress(Refused):
-            self._bids.tip_height = max(height, (await self._client.best_block()).height)
+            self._sweeps.tip_height = max(height, (await self._client.best_block()).height)
         alone, with_wallet = list[SweepableOutput](), list[SweepableOutput]()
-        for due in await self._bids.refresh([each for each in read.due if not _is_uncontested(each[1])]):
-            (with_wallet if needs_wallet(due.record, due.claim) else alone).append(due)
+        for sweepable in await self._sweeps.refresh(
+            [each for each in read.due if not _is_uncontested(each[1])]
+        ):
+            (with_wallet if needs_wallet(sweepable.record, sweepable.claim) else alone).append(sweepable)
         contested = contested_groups(alone)
         for at in range(0, len(contested), AT_ONCE):
             part = contested[at : at + AT_ONCE]
@@ -378,18 +380,20 @@ class Sweeper:
             else no_deadline_feerate_per_kw(estimates)
         )
         for batch in batches(
-            await self._bids.refresh([each for each in read.due if _is_uncontested(each[1])])
+            await self._sweeps.refresh([each for each in read.due if _is_uncontested(each[1])])
         ):
             error = await self._tried(batch[0].claim, self._fee_bumper.sweep_together(batch, height, feerate))
             if isinstance(error, ChainUnavailable):
                 raise error
             if error is not None and len(batch) > 1 and batch[0].spender is None:
-                for due in batch:  # one bad output must not block the others
-                    await self._tried(due.claim, self._fee_bumper.sweep_together([due], height, feerate))
+                for sweepable in batch:  # one bad output must not block the others
+                    await self._tried(
+                        sweepable.claim, self._fee_bumper.sweep_together([sweepable], height, feerate)
+                    )
 
     def _demand(
         self,
-        dues: Sequence[SweepableOutput],
+        sweepables: Sequence[SweepableOutput],
         read: _RoundInput,
         height: int,
         estimates: Mapping[int, int],
@@ -409,7 +413,7 @@ class Sweeper:
             height=height,
             estimates=estimates,
             stuck=read.bumpable,
-            dues=dues,
+            sweepables=sweepables,
             later=read.later,
             timed=read.timed,
             exposures=[*filter(None, exposures), *read.unread],
@@ -475,7 +479,7 @@ class Sweeper:
                 log.warning("not_pushed", txid=claim.txid[::-1].hex(), error=str(error))
             else:
                 log.warning("not_claimed", what=claim.what, sat=claim.sat, error=str(error))
-            self._bids.delay_reasons.setdefault(claim.outpoint, str(error))
+            self._sweeps.delay_reasons.setdefault(claim.outpoint, str(error))
             self._is_incomplete |= not (isinstance(error, BitcoindRpcError) and error.code in REJECTED)
             return error
         except Exception as error:

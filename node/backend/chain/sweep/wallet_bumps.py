@@ -75,7 +75,7 @@ class WalletFeeBumper:
         health: WalletHealth,
         fundings: WalletFunder,
         publisher: TxPublisher,
-        bids: SweepTxTracker,
+        sweeps: SweepTxTracker,
         tried: Tried,
     ) -> None:
         self._journal = journal
@@ -84,7 +84,7 @@ class WalletFeeBumper:
         self._health = health
         self._fundings = fundings
         self._publisher = publisher
-        self._sweeps = bids
+        self._sweeps = sweeps
         self._tried = tried
         self._evicted = FundingReadmitter(client, wallets, fundings, publisher)
         self._children: dict[Outpoint, frozenset[Outpoint]] = {}  # what each spends, by its anchor
@@ -121,8 +121,10 @@ class WalletFeeBumper:
         self.is_incomplete |= any(each.is_truc and each.stakes for each in demand.stuck)
         await self._plan_and_send(demand)
         if self._short and await self._readmit_for_change(demand):
-            dues = await self._sweeps.refresh([(due.record, due.claim) for due in demand.dues])
-            await self._plan_and_send(replace(demand, dues=dues))
+            sweepables = await self._sweeps.refresh(
+                [(sweepable.record, sweepable.claim) for sweepable in demand.sweepables]
+            )
+            await self._plan_and_send(replace(demand, sweepables=sweepables))
 
     async def _readmit_for_change(self, demand: WalletFeeDemand) -> bool:
         """Return an evicted funding to the mempool, so that its change can pay for a close.
@@ -160,8 +162,10 @@ class WalletFeeBumper:
                     await self.abandon_dead()
                     if not await self._serve(demand, reserved, refusals):
                         return
-                    dues = await self._sweeps.refresh([(due.record, due.claim) for due in demand.dues])
-                    demand = replace(demand, dues=dues)
+                    sweepables = await self._sweeps.refresh(
+                        [(sweepable.record, sweepable.claim) for sweepable in demand.sweepables]
+                    )
+                    demand = replace(demand, sweepables=sweepables)
                 self.is_incomplete = True
             finally:
                 self._fundings.claiming(self.in_use)
@@ -177,15 +181,18 @@ class WalletFeeBumper:
             return
         if await self._sweeps.entry(funding.txid) is not None:
             return
-        request, wished = commitment_of(stuck), self._sweeps.min_feerate(stuck.record)
+        request, requested_per_kw = commitment_of(stuck), self._sweeps.min_feerate(stuck.record)
         market = cpfp_estimate_per_kw(stuck.deadline_height, demand.height, demand.estimates)
         cap_sat = max(
             caps.commitment_cap_sat(request, demand.estimates[TARGETS[0]], demand.height),
-            fee_sat(wished, request.weight + request.child_weight),
+            fee_sat(requested_per_kw, request.weight + request.child_weight),
         )
         script = partial(self._health.script_for, anchor.outpoint, can_wait=True)
         await self._evicted.readmit(
-            funding.txid, script, max(market, wished), channel.funding_sat if wished >= market else cap_sat
+            funding.txid,
+            script,
+            max(market, requested_per_kw),
+            channel.funding_sat if requested_per_kw >= market else cap_sat,
         )
 
     async def _serve(
@@ -196,19 +203,19 @@ class WalletFeeBumper:
         await survey.look(reserved, self._children)
         await survey.look_for_contributions(self._fundings.replaceable_contributions())
         self._children = dict(survey.spends)
-        situation, has_looked = await survey.situation(), False
+        planner_input, has_looked = await survey.planner_input(), False
         while True:
             await asyncio.sleep(0)
-            planned = plan(refusals.applied(situation))
+            planned = plan(refusals.applied(planner_input))
             if not has_looked and DelayReason.NO_FUNDS in planned.delay_reasons.values():
                 has_looked = True
                 unpaid = {each for each, why in planned.delay_reasons.items() if why is DelayReason.NO_FUNDS}
                 if await survey.look_for_withdrawals(unpaid):
-                    situation = await survey.situation()
+                    planner_input = await survey.planner_input()
                     continue
             self._report(planned, demand, refusals)
             excluded = self.coins.excluded
-            sent = await self._broadcast_all(planned, demand, situation, refusals)
+            sent = await self._broadcast_all(planned, demand, planner_input, refusals)
             if self.coins.excluded > excluded:
                 return True
             if sent is None:
@@ -222,7 +229,10 @@ class WalletFeeBumper:
         self.is_htlc_short &= bool(refusals.blocked)
         self.is_htlc_short |= planned.lacking_sat > planned.idle_lacking_sat
         self.is_incomplete |= self.lacking_sat > 0 or self.coins.failure is not None
-        stakes = {due.claim.outpoint: (due.claim.sat, due.claim.deadline_height) for due in demand.dues}
+        stakes = {
+            sweepable.claim.outpoint: (sweepable.claim.sat, sweepable.claim.deadline_height)
+            for sweepable in demand.sweepables
+        }
         stakes |= {
             each.anchor.outpoint: (each.sat, each.deadline_height) for each in demand.stuck if each.anchor
         }
@@ -233,7 +243,10 @@ class WalletFeeBumper:
             and deadline
             and deadline - demand.height <= CLOSE_BLOCKS
         }
-        claims = [*(due.claim for due in demand.dues), *filter(None, (each.anchor for each in demand.stuck))]
+        claims = [
+            *(sweepable.claim for sweepable in demand.sweepables),
+            *filter(None, (each.anchor for each in demand.stuck)),
+        ]
         for claim in claims:
             delay_reason = planned.delay_reasons.get(claim.outpoint)
             if delay_reason is DelayReason.NO_FUNDS and self.coins.failure is not None:
@@ -243,7 +256,11 @@ class WalletFeeBumper:
                 self._sweeps.note_delay_reason(claim, delay_reason, demand.estimates[min(demand.estimates)])
 
     async def _broadcast_all(
-        self, planned: FeePlan, demand: WalletFeeDemand, situation: PlannerInput, refusals: MempoolRefusals
+        self,
+        planned: FeePlan,
+        demand: WalletFeeDemand,
+        planner_input: PlannerInput,
+        refusals: MempoolRefusals,
     ) -> int | None:
         """Broadcast the planned bumps, and return how many were sent.
 
@@ -281,18 +298,22 @@ class WalletFeeBumper:
                 return None
             if bump.name in sent:
                 count += 1
-                is_last_resort = any(each in bump.replaces for each in situation.withdrawals)
+                is_last_resort = any(each in bump.replaces for each in planner_input.withdrawals)
                 if is_last_resort and self._wallets.bitcoind in self._wallets.all:
                     await give_up_replaced(self._wallets.bitcoind, parse_transaction(sent[bump.name]))
             elif (
                 self.coins.excluded == excluded
             ):  # else its UTXOs were at fault, and are out of the next plan
-                await self._note_failure(real, error, situation, refusals)
+                await self._note_failure(real, error, planner_input, refusals)
         known.set(relayed)
         return count
 
     async def _note_failure(
-        self, bump: PlannedBump, error: Exception | None, situation: PlannerInput, refusals: MempoolRefusals
+        self,
+        bump: PlannedBump,
+        error: Exception | None,
+        planner_input: PlannerInput,
+        refusals: MempoolRefusals,
     ) -> None:
         """Record a rejection, so one spent input blocks neither the batch's other HTLCs nor other UTXOs."""
         if not isinstance(error, BitcoindRpcError):
@@ -305,7 +326,7 @@ class WalletFeeBumper:
         self.coins.exclude(gone.difference(htlcs))
         refusals.block(gone.intersection(htlcs))
         if not gone:
-            refusals.note(bump, situation)
+            refusals.note(bump, planner_input)
 
     def _sending(
         self,
@@ -318,10 +339,10 @@ class WalletFeeBumper:
             assert stuck.anchor is not None, "the others were left out"
             send = self._release_for_child if bump.is_release else self._send_child
             return stuck.anchor, send(stuck, stuck.anchor, bump, demand)
-        dues = [each for each in found if isinstance(each, SweepableOutput)]
+        sweepables = [each for each in found if isinstance(each, SweepableOutput)]
         if bump.is_release:
-            return dues[0].claim, self._release_for_htlcs(dues[0].claim, bump, demand)
-        return dues[0].claim, self._send_htlcs(dues, bump, demand)
+            return sweepables[0].claim, self._release_for_htlcs(sweepables[0].claim, bump, demand)
+        return sweepables[0].claim, self._send_htlcs(sweepables, bump, demand)
 
     async def _signed(
         self, bare: bytes, claims: Sequence[ClaimableOutput], bump: PlannedBump, demand: WalletFeeDemand
@@ -338,14 +359,16 @@ class WalletFeeBumper:
         return bare if bump.is_self_funded else await self.coins.sign(bare, claims, inputs)
 
     async def _send_htlcs(
-        self, dues: Sequence[SweepableOutput], bump: PlannedBump, demand: WalletFeeDemand
+        self, sweepables: Sequence[SweepableOutput], bump: PlannedBump, demand: WalletFeeDemand
     ) -> bytes:
-        claims = [due.claim for due in dues]
+        claims = [sweepable.claim for sweepable in sweepables]
         inputs, change = added(
             bump.selection, await self._health.script_for(claims[0].outpoint, can_wait=True)
         )
-        bare = unsigned(dues, [*(claim.pays for claim in claims if claim.pays), *change], inputs)
-        tx = await signed_by_us(dues, await self._signed(bare, claims, bump, demand))  # bolt5.htlc_txs.fee
+        bare = unsigned(sweepables, [*(claim.pays for claim in claims if claim.pays), *change], inputs)
+        tx = await signed_by_us(
+            sweepables, await self._signed(bare, claims, bump, demand)
+        )  # bolt5.htlc_txs.fee
         await self._sweeps.place(claims, tx, bump.selection.feerate_per_kw)
         return tx
 

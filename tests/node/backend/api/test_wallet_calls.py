@@ -78,7 +78,7 @@ async def test_a_key_under_way_answers_no_other_call(bench):
         await end.wait()
         return {"paid": True}
 
-    once = bench.backend.once
+    once = bench.backend.idempotency
     paying = asyncio.ensure_future(once.run("key", "pay", (), work))
     await begun.wait()
     with pytest.raises(Refused, match="it was used for pay"):
@@ -94,7 +94,7 @@ async def test_what_was_paid_already_is_told_apart_with_a_key_too(bench):
 
     for _ in range(2):
         with pytest.raises(AlreadyDone):
-            await bench.backend.once.run("key", "pay", (), work)
+            await bench.backend.idempotency.run("key", "pay", (), work)
 
 
 async def test_what_was_cut_off_is_not_done_again(bench):

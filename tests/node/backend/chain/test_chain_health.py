@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.backend.chain.chain_health import (
-    AWAY,
     BLOCK_INTERVAL_S,
     CAUSES,
     MAX_BEHIND,
     MAX_BLOCK_GAP_S,
     STALLED,
     SYNCING,
+    UNREACHABLE,
     ChainHealth,
     ChainSyncState,
     diagnose,
@@ -37,14 +37,14 @@ def test_a_false_alarm_comes_once_in_years():
     [
         (seen(), 7_199.0, None, False),
         (seen(), 7_201.0, STALLED, True),
-        (seen(failure="gone"), 1.0, AWAY, False),
-        (seen(failure="gone"), 7_199.0, AWAY, False),
-        (seen(failure="gone"), 7_201.0, AWAY, True),
+        (seen(failure="gone"), 1.0, UNREACHABLE, False),
+        (seen(failure="gone"), 7_199.0, UNREACHABLE, False),
+        (seen(failure="gone"), 7_201.0, UNREACHABLE, True),
         (seen(behind=MAX_BEHIND), 1.0, None, False),
         (seen(behind=MAX_BEHIND + 1), 1.0, SYNCING, True),
         (seen(unread=MAX_BEHIND), 1.0, None, False),
         (seen(unread=MAX_BEHIND + 1), 1.0, SYNCING, True),
-        (seen(unread=MAX_BEHIND + 1, failure="gone"), 1.0, AWAY, True),
+        (seen(unread=MAX_BEHIND + 1, failure="gone"), 1.0, UNREACHABLE, True),
         (seen(downloading=True), 1.0, SYNCING, True),
     ],
 )

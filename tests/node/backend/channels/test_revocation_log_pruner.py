@@ -35,7 +35,7 @@ async def test_history_is_deleted_when_nothing_can_come_back(chain, tmp_path) ->
     assert kept(bench.backend.store) == before, "a reorganisation may bring it back"
     await mine(bench, IRREVOCABLE_BLOCKS)
     assert record.channel.phase is ChannelLifecycle.CLOSED
-    bench.backend.past.on_tick()
+    bench.backend.revocation_pruner.on_tick()
     await bench.settle()
     assert kept(bench.backend.store) == before // 2, "Bob's channel goes on"
     await bench.drop()
@@ -63,7 +63,7 @@ async def test_nothing_in_memory_names_a_public_channel_that_is_history(chain, t
     await mine(bench, 144 + 2)
     await mine(bench, IRREVOCABLE_BLOCKS)
     assert record.channel.phase is ChannelLifecycle.CLOSED
-    bench.backend.past.on_tick()
+    bench.backend.revocation_pruner.on_tick()
     await bench.settle()
     assert naming_it() == []
     await bench.drop()

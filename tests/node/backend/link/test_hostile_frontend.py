@@ -77,7 +77,7 @@ async def test_a_hello_that_comes_drop_by_drop_has_its_time_and_no_more(bench):
     for byte in hello[:11]:
         slow.raw(bytes([byte]))
         bench.runtime.time_s += 1
-        bench.backend.callers.on_tick(bench.runtime.monotonic())
+        bench.backend.awaiting_hello.on_tick(bench.runtime.monotonic())
     assert slow.wire.closed
     assert not bench.backend.switchboard.links
 
@@ -109,10 +109,10 @@ async def test_frontends_beyond_the_limit_are_refused(bench):
 
 async def test_whoever_does_not_say_hello_is_let_go(bench):
     silent, polite = bench.frontend(hello=False), bench.frontend()
-    bench.backend.callers.on_tick(bench.runtime.monotonic())
+    bench.backend.awaiting_hello.on_tick(bench.runtime.monotonic())
     assert not silent.wire.closed
     bench.runtime.time_s += 11
-    bench.backend.callers.on_tick(bench.runtime.monotonic())
+    bench.backend.awaiting_hello.on_tick(bench.runtime.monotonic())
     assert silent.wire.closed
     assert not polite.wire.closed
     strangers = [bench.frontend(hello=False) for _ in range(MAX_FRONTENDS + 1)]

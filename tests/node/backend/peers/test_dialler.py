@@ -52,7 +52,7 @@ class World:
     def is_held(self, node_id: bytes) -> bool:
         return self.held
 
-    def turns_away(self, node_id: bytes) -> bool:
+    def refuses_peer(self, node_id: bytes) -> bool:
         return False
 
     # runtime

@@ -270,10 +270,10 @@ async def test_a_stale_database_does_not_replace_the_commands_copy(place, tmp_pa
 
 
 class UnreadableStore(FastStore):
-    is_away = False
+    is_unreachable = False
 
     def rows(self, sql, parameters=()):
-        if self.is_away:
+        if self.is_unreachable:
             raise StoreUnavailable("for the test")
         return super().rows(sql, parameters)
 
@@ -290,9 +290,9 @@ async def test_a_peers_copy_is_not_replaced_before_it_is_taken_up(place) -> None
     place.alice.halves.clear()
     await bench.open_from(place.alice, temporary_channel_id=bytes([7]) * 32, funding_sat=900_000)
 
-    store.is_away = True
+    store.is_unreachable = True
     await place.say(PeerStorageRetrieval(told.blob))
     await place.pass_time()
     assert place.heard(PeerStorage) == []
-    store.is_away = False
+    store.is_unreachable = False
     await bench.until(lambda: len(place.kept()) == 2)

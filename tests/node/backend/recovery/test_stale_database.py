@@ -200,7 +200,7 @@ async def test_a_forward_that_was_failed_back_is_not_paid_out(rig, how):
 
 async def end_interception(rig):
     for _ in range(2):
-        rig.bench.backend.intercepting.on_tick()
+        rig.bench.backend.interceptor.on_tick()
         rig.bench.runtime.time_s += RETURN_S
     await rig.seen()
 

@@ -78,7 +78,7 @@ async def run(template, directory, victim, fuse):
     await world.quiet()
     world[victim].fuse = None
     died = await world.recover()
-    if not world["B"].backend.intercepting.has_listener:
+    if not world["B"].backend.interceptor.has_listener:
         world["B"].runtime.spawn(sell(world["B"].backend.commands), PAY_TASK)
         await world.quiet()
     world.check_channels(1)

@@ -180,7 +180,7 @@ async def test_a_database_that_is_away_gets_the_same_rows_again_and_nothing_leav
 
 
 async def test_a_database_that_stays_away_ends_the_backend(patient, monkeypatch) -> None:
-    monkeypatch.setattr("node.backend.store.journal.MAX_AWAY_S", 0)
+    monkeypatch.setattr("node.backend.store.journal.MAX_UNREACHABLE_S", 0)
     store = Recorder()
     store.away = 1_000
     journal = Journal(InlineRuntime(), store)

@@ -197,7 +197,7 @@ async def test_a_forward_that_an_interceptor_leaves_undecided(line):
     await elapse(1)
     invoice = await line["carol"].invoice(amount_msat=5_000_000)
     subject = invoice["payment_hash"]
-    with without(backend(line).intercepting, "on_tick"):
+    with without(backend(line).interceptor, "on_tick"):
         async with aclosing(await line["bob"].intercept()) as told:
             await anext(told)
             paying = line.paying(invoice, timeout_s=1)

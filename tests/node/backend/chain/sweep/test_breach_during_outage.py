@@ -16,10 +16,10 @@ pytestmark = [ON_BOTH_CHAINS, ON_BUILTIN]
 
 
 class DistantStore(FastStore):
-    is_away = False
+    is_unreachable = False
 
     def rows(self, sql, parameters=()):
-        if self.is_away:
+        if self.is_unreachable:
             raise StoreUnavailable("the database does not answer")
         return super().rows(sql, parameters)
 
@@ -42,9 +42,9 @@ async def cheated(chain, tmp_path, start_bench):
 
 async def test_htlcs_are_penalized_after_a_database_outage(cheated) -> None:
     record = cheated.record(cheated.peers[0])
-    cheated.backend.store.is_away = True
+    cheated.backend.store.is_unreachable = True
     await mine(cheated)
-    cheated.backend.store.is_away = False
+    cheated.backend.store.is_unreachable = False
     await mine(cheated)
     assert left(record).count("penalty") == 1  # that of the HTLC: the balance was taken meanwhile
     await mine(cheated, 2)
@@ -52,7 +52,7 @@ async def test_htlcs_are_penalized_after_a_database_outage(cheated) -> None:
 
 
 async def test_htlcs_are_penalized_after_a_kill_before_the_lookup(cheated) -> None:
-    cheated.backend.store.is_away = True
+    cheated.backend.store.is_unreachable = True
     await mine(cheated)
     await cheated.drop()
     await cheated.start()
