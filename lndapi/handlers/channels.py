@@ -183,7 +183,9 @@ async def open_channel_sync(node: HandlerContext, request: ln.OpenChannelRequest
         request, request.node_pubkey.hex() or request.node_pubkey_string, is_all=request.fund_max
     )
     depth = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
-    rate = await spending.rate(node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf)
+    feerate_per_kw = await spending.requested_feerate_per_kw(
+        node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf
+    )
     try:
         made = await node.within(OPEN_S).open(
             wanted.node_id,
@@ -195,7 +197,7 @@ async def open_channel_sync(node: HandlerContext, request: ln.OpenChannelRequest
             zero_conf=wanted.zero_conf,
             options=wanted.options,
             min_confirmations=depth,
-            feerate_per_kw=rate,
+            feerate_per_kw=feerate_per_kw,
             coins=spending.coins(request.outpoints),
         )
     except NodeRefusedError:
@@ -303,10 +305,12 @@ async def batch_open_channel(
             text = f"batch funding failed: error parsing channel {number}: {error.text}"
             raise LndError(error.code, text) from error
     depth = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
-    rate = await spending.rate(node, request.sat_per_vbyte, 0, request.target_conf)
+    feerate_per_kw = await spending.requested_feerate_per_kw(
+        node, request.sat_per_vbyte, 0, request.target_conf
+    )
     try:
         made = await node.within(OPEN_S).openmany(
-            channels=wanted, label=label, min_confirmations=depth, feerate_per_kw=rate
+            channels=wanted, label=label, min_confirmations=depth, feerate_per_kw=feerate_per_kw
         )
     except NodeRefusedError:
         await _explain(node, wanted, depth)

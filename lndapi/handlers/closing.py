@@ -69,7 +69,9 @@ async def _shut_down(node: HandlerContext, view: ChannelDetails, request: ln.Clo
             "unable to gracefully close channel while peer is offline (try force closing it instead): "
             "channel link not found"
         )
-    rate = await spending.rate(node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf)
+    feerate_per_kw = await spending.requested_feerate_per_kw(
+        node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf
+    )
     if view["htlcs"] and not request.no_wait:
         raise request_error(
             f"cannot coop close channel with active htlcs (number of active htlcs: {len(view['htlcs'])}), "
@@ -77,16 +79,16 @@ async def _shut_down(node: HandlerContext, view: ChannelDetails, request: ln.Clo
         )
     # without a rate or a target, the node offers the lower of its estimate and the cap
     cap = spending.per_kw(request.max_fee_per_vbyte) if request.max_fee_per_vbyte else None
-    if cap and rate and cap < rate:
+    if cap and feerate_per_kw and cap < feerate_per_kw:
         raise request_error(
-            f"max_fee_per_vbyte ({cap} sat/kw) is less than the required fee rate ({rate} sat/kw)"
+            f"max_fee_per_vbyte ({cap} sat/kw) is less than the required fee rate ({feerate_per_kw} sat/kw)"
         )
     address = request.delivery_address
     try:
         await node.api.close(
             channel_id=view["channel_id"],
             address=address or None,
-            feerate_per_kw=rate,
+            feerate_per_kw=feerate_per_kw,
             max_feerate_per_kw=cap,
         )
     except NodeRefusedError as error:

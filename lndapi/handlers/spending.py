@@ -18,7 +18,9 @@ ACCOUNT = "default"
 SELECTION_HINT = {"coin_selection_strategy": "the node selects the inputs; amount and feerate are as asked"}
 
 
-async def rate(node: HandlerContext, sat_per_vbyte: int, sat_per_byte: int, target_conf: int) -> int | None:
+async def requested_feerate_per_kw(
+    node: HandlerContext, sat_per_vbyte: int, sat_per_byte: int, target_conf: int
+) -> int | None:
     """In sat/kw. `sat_per_byte` is the older name of `sat_per_vbyte`. With none of the three, the node estimates."""
     if sat_per_vbyte and sat_per_byte:
         raise request_error("either SatPerByte or SatPerVByte should be set, but not both")

@@ -69,19 +69,21 @@ async def bump_fee(node: HandlerContext, request: kit.BumpFeeRequest) -> kit.Bum
     coin = spending.coin(request.outpoint)
     if request.sat_per_byte and request.sat_per_vbyte:
         raise request_error("either SatPerByte or SatPerVbyte should be set, but not both")
-    rate = await _feerate(node, request.sat_per_vbyte or request.sat_per_byte, request.target_conf)
+    feerate_per_kw = await _feerate_per_kw(
+        node, request.sat_per_vbyte or request.sat_per_byte, request.target_conf
+    )
     for channel, sweep in await _sweeps(node):
         if sweep["outpoint"] == coin:
             if request.budget:
                 raise unsupported("budget", OWN_BUDGET)
-            await node.api.bump(channel_id=channel["channel_id"], feerate_per_kw=rate)
+            await node.api.bump(channel_id=channel["channel_id"], feerate_per_kw=feerate_per_kw)
             return kit.BumpFeeResponse(status="Successfully registered rbf-tx with sweeper")
     if any(
         f"{each['txid']}:{each['output']}" == coin and each["confirmations"]
         for each in await node.api.coins()
     ):
         raise request_error("unable to bump fee of a confirmed transaction")
-    await node.api.cpfp(coin=coin, feerate_per_kw=rate, max_fee_sat=request.budget or None)
+    await node.api.cpfp(coin=coin, feerate_per_kw=feerate_per_kw, max_fee_sat=request.budget or None)
     return kit.BumpFeeResponse(status="Successfully registered CPFP-tx with the sweeper")
 
 
@@ -103,17 +105,17 @@ async def bump_force_close_fee(
         raise request_error("not able to bump the fee of a non-anchor channel")
     if not any(each["what"] == "anchor" for each in stages.close_of(view)["sweeps"]):
         raise request_error("unable to find pending anchor outputs")
-    rate = await _feerate(node, request.starting_feerate, request.target_conf)
-    await node.api.bump(channel_id=view["channel_id"], feerate_per_kw=rate)
+    feerate_per_kw = await _feerate_per_kw(node, request.starting_feerate, request.target_conf)
+    await node.api.bump(channel_id=view["channel_id"], feerate_per_kw=feerate_per_kw)
     # LND's text, with its missing space
     status = "Successfully registered anchor-cpfp transaction tobump channel force close transaction"
     return kit.BumpForceCloseFeeResponse(status=status)
 
 
-async def _feerate(node: HandlerContext, sat_per_vbyte: int, target_conf: int) -> int:
+async def _feerate_per_kw(node: HandlerContext, sat_per_vbyte: int, target_conf: int) -> int:
     if sat_per_vbyte and target_conf:
         raise request_error(
             "either TargetConf or SatPerVbyte should be set, to specify the starting fee rate of the fee function"
         )
-    asked = await spending.rate(node, sat_per_vbyte, 0, target_conf)
+    asked = await spending.requested_feerate_per_kw(node, sat_per_vbyte, 0, target_conf)
     return asked or (await node.api.feerate())["feerate_per_kw"]

@@ -342,7 +342,7 @@ async def _tx_options(
     node: HandlerContext, request: ln.SendCoinsRequest | ln.SendManyRequest
 ) -> WithdrawArguments:
     return WithdrawArguments(
-        feerate_per_kw=await spending.rate(
+        feerate_per_kw=await spending.requested_feerate_per_kw(
             node, request.sat_per_vbyte, request.sat_per_byte, request.target_conf
         ),
         min_confirmations=spending.confirmations(
@@ -374,7 +374,10 @@ async def estimate_transaction_fee(
 ) -> ln.EstimateFeeResponse:
     if not request.target_conf:
         raise request_error("no fee preference specified")
-    per_kw, coins = await spending.rate(node, 0, 0, request.target_conf), spending.coins(request.inputs)
+    per_kw, coins = (
+        await spending.requested_feerate_per_kw(node, 0, 0, request.target_conf),
+        spending.coins(request.inputs),
+    )
     depth = spending.confirmations(request.min_confs, spend_unconfirmed=request.spend_unconfirmed)
     outputs = dict(request.AddrToAmount)
     try:
@@ -384,10 +387,13 @@ async def estimate_transaction_fee(
     except NodeRefusedError:
         await _explain(node, outputs, depth)
         raise
-    rate = quote["feerate_per_kw"] // spending.KW_PER_VBYTE
+    sat_per_vbyte = quote["feerate_per_kw"] // spending.KW_PER_VBYTE
     inputs = map(spending.outpoint, quote["coins"])
     return ln.EstimateFeeResponse(
-        fee_sat=quote["fee_sat"], sat_per_vbyte=rate, feerate_sat_per_byte=rate, inputs=inputs
+        fee_sat=quote["fee_sat"],
+        sat_per_vbyte=sat_per_vbyte,
+        feerate_sat_per_byte=sat_per_vbyte,
+        inputs=inputs,
     )
 
 

@@ -42,8 +42,10 @@ def parsed(data: bytes, field: str) -> Psbt:
 )
 async def fund_psbt(node: HandlerContext, request: kit.FundPsbtRequest) -> kit.FundPsbtResponse:
     spending.check_account(request.account)
-    rate = request.sat_per_kw or await spending.rate(node, request.sat_per_vbyte, 0, request.target_conf)
-    if not rate:
+    feerate_per_kw = request.sat_per_kw or await spending.requested_feerate_per_kw(
+        node, request.sat_per_vbyte, 0, request.target_conf
+    )
+    if not feerate_per_kw:
         raise request_error(
             "fee definition missing, need to specify either target_conf, sat_per_vbyte or sat_per_kw"
         )
@@ -57,7 +59,7 @@ async def fund_psbt(node: HandlerContext, request: kit.FundPsbtRequest) -> kit.F
         psbt=(request.psbt or await _template(node, request.raw)).hex(),
         holder=lease_id.hex(),
         for_s=min(request.lock_expiration_seconds or LEASE_S, MAX_LEASE_S),
-        feerate_per_kw=rate,
+        feerate_per_kw=feerate_per_kw,
         min_confirmations=depth,
     )
     psbt = Psbt(b64decode(funded["psbt"]))

@@ -329,12 +329,12 @@ def htlc_deadline_reason(ch: Channel, policy: ChannelAcceptanceLimits) -> str:
     due = [*_timed_out(ch), *_about_to_time_out(ch)]
     if not due:
         return ""
-    feerate, count = views.next_feerate(ch, local=True), ch.local_view.untrimmed_count
+    feerate_per_kw, count = views.next_feerate_per_kw(ch, local=True), ch.local_view.untrimmed_count
     if not ch.is_opener:  # or the peer could raise this threshold with its feerate and its HTLCs
-        feerate, count = min(feerate, policy.close_feerate_per_kw), min(count, len(due))
+        feerate_per_kw, count = min(feerate_per_kw, policy.close_feerate_per_kw), min(count, len(due))
     if ch.form.is_zero_fee:  # whoever closes pays; a fee spike must not put larger HTLCs below the threshold
-        feerate, count = min(policy.close_feerate_per_kw, ANCHOR_FEERATE_PER_KW), min(count, len(due))
-    cost_msat = views.cost_msat(ch, feerate, count)
+        feerate_per_kw, count = min(policy.close_feerate_per_kw, ANCHOR_FEERATE_PER_KW), min(count, len(due))
+    cost_msat = views.cost_msat(ch, feerate_per_kw, count)
     return due[0][1] if sum(amount_msat for amount_msat, _ in due) > cost_msat else ""
 
 

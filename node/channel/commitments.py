@@ -62,7 +62,7 @@ def side(ch: Channel, *, local: bool) -> CommitmentParams:
 
 def next_balances(ch: Channel, *, local: bool) -> CommitmentBalances:
     view = ch.local_view if local else ch.remote_view
-    return CommitmentBalances(views.next_feerate(ch, local=local), view.local_msat, view.remote_msat)
+    return CommitmentBalances(views.next_feerate_per_kw(ch, local=local), view.local_msat, view.remote_msat)
 
 
 def points(

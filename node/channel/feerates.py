@@ -68,8 +68,8 @@ def for_update(ch: Channel, market: FeeEstimates, policy: ChannelAcceptanceLimit
     else:
         return None
     count = ch.remote_view.untrimmed_count
-    rate = capped(wanted_per_kw, policy, ch.funding_sat, form=ch.form, untrimmed_count=count)
-    return rate if rate > now_per_kw or rate >= safe_per_kw else None
+    feerate_per_kw = capped(wanted_per_kw, policy, ch.funding_sat, form=ch.form, untrimmed_count=count)
+    return feerate_per_kw if feerate_per_kw > now_per_kw or feerate_per_kw >= safe_per_kw else None
 
 
 def _needed_per_kw(market: FeeEstimates, *, anchors: bool) -> int:

@@ -66,7 +66,7 @@ def opener_reserve_msat(ch: Channel, view: CommitmentTotals, *, local: bool, ext
     reserve_msat = _least_reserve_msat(ch)
     if ch.splicing.opening_reserves_sat is None or view.offered_count + extra > MAX_HTLCS_FROM_RESERVE:
         return reserve_msat
-    one_htlc_msat = views.cost_msat(ch, views.next_feerate(ch, local=local), 1)
+    one_htlc_msat = views.cost_msat(ch, views.next_feerate_per_kw(ch, local=local), 1)
     return 0 if view.remote_msat - reserve_msat < one_htlc_msat else reserve_msat
 
 
@@ -119,7 +119,7 @@ def check_offer(ch: Channel, htlc: Htlc, policy: ChannelAcceptanceLimits) -> Com
     if remote_view.offered_msat > ch.remote.max_htlc_value_in_flight_msat:  # bolt2.update_add_htlc.our_value
         raise Refused("more than the peer lets be in flight")
     if _weighs_more(ch, remote_view, policy, local=False) and is_fee_excessive(
-        views.next_feerate(ch, local=False),
+        views.next_feerate_per_kw(ch, local=False),
         policy,
         ch.funding_sat,
         form=ch.form,
@@ -172,8 +172,8 @@ def _own_cost_msat(
 
 
 def _cost_msat(ch: Channel, view: CommitmentTotals, *, local: bool, extra: int = 0, factor: int = 1) -> int:
-    rate = factor * views.next_feerate(ch, local=local)
-    return views.cost_msat(ch, rate, view.untrimmed_count + extra)
+    feerate_per_kw = factor * views.next_feerate_per_kw(ch, local=local)
+    return views.cost_msat(ch, feerate_per_kw, view.untrimmed_count + extra)
 
 
 def check_received(ch: Channel, htlc: Htlc, view: CommitmentTotals) -> None:
@@ -192,7 +192,8 @@ def check_received(ch: Channel, htlc: Htlc, view: CommitmentTotals) -> None:
     spare_msat = view.remote_msat - _least_reserve_msat(ch)
     # bolt2.update_add_htlc.afford
     if spare_msat < cost_msat and (
-        ch.is_opener or spare_msat < _foreseeable_cost_msat(ch, view, views.next_feerate(ch, local=True))
+        ch.is_opener
+        or spare_msat < _foreseeable_cost_msat(ch, view, views.next_feerate_per_kw(ch, local=True))
     ):
         raise PeerFault("the peer cannot afford this HTLC above its reserve")
 
@@ -223,14 +224,16 @@ def _weighs_more(
     before = ch.local_view if local else ch.remote_view
     return (
         not ch.is_opener
-        and views.next_feerate(ch, local=local) > policy.usual_feerate_per_kw
+        and views.next_feerate_per_kw(ch, local=local) > policy.usual_feerate_per_kw
         and view.untrimmed_count > before.untrimmed_count
     )
 
 
 def is_feerate_too_low(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
     """Whether our commitment has no anchors and too low a feerate to confirm in time."""
-    return not ch.form.needs_fee_input and views.next_feerate(ch, local=True) < policy.min_feerate_per_kw
+    return (
+        not ch.form.needs_fee_input and views.next_feerate_per_kw(ch, local=True) < policy.min_feerate_per_kw
+    )
 
 
 def exceeds_dust(
@@ -251,7 +254,7 @@ def exceeds_dust(
 
 def affords_feerate(ch: Channel, feerate_per_kw: int, policy: ChannelAcceptanceLimits) -> bool:
     """Whether we, as opener, can pay this feerate on both commitments within the dust exposure limit."""
-    rising = feerate_per_kw > views.next_feerate(ch, local=False)
+    rising = feerate_per_kw > views.next_feerate_per_kw(ch, local=False)
     for local in (True, False):
         view = views.recounted(ch, feerate_per_kw, local=local)
         cost_msat = views.cost_msat(ch, feerate_per_kw, view.untrimmed_count)
@@ -267,7 +270,7 @@ def check_received_feerate(ch: Channel, feerate_per_kw: int) -> None:
     if ch.is_opener:  # bolt2.update_fee.side
         raise PeerFault("update_fee from the one who does not pay it")
     view = views.recounted(ch, feerate_per_kw, local=True)
-    rising = feerate_per_kw > views.next_feerate(ch, local=True)
+    rising = feerate_per_kw > views.next_feerate_per_kw(ch, local=True)
     # an opener that is already below its reserve, as after a large push, may still lower the feerate
     reserve_msat = _least_reserve_msat(ch) if rising else 0
     # bolt2.update_fee.afford
@@ -277,7 +280,7 @@ def check_received_feerate(ch: Channel, feerate_per_kw: int) -> None:
 
 def feerate_rejection_reason(ch: Channel, feerate_per_kw: int, policy: ChannelAcceptanceLimits) -> str:
     """Why we reject a feerate that BOLT 2 allows the opener; empty if we accept it."""
-    rising = feerate_per_kw > views.next_feerate(ch, local=True)
+    rising = feerate_per_kw > views.next_feerate_per_kw(ch, local=True)
     is_better = rising and feerate_per_kw <= policy.max_feerate_per_kw
     if not is_better and not is_reasonable(feerate_per_kw, policy, form=ch.form):  # bolt2.update_fee.rate
         return f"fee rate {feerate_per_kw} is unreasonable"

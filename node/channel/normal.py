@@ -337,16 +337,22 @@ def update_fee(
         return ch, ()
     count = ch.remote_view.untrimmed_count
     sat = min(each.funding_sat for each in (ch, *fundings.on_candidates(ch)))
-    rate = capped(event.feerate_per_kw, policy, sat, form=ch.form, untrimmed_count=count)
+    feerate_per_kw = capped(event.feerate_per_kw, policy, sat, form=ch.form, untrimmed_count=count)
     # bolt2.update_fee.our_side
     if not (ch.is_opener and is_updating(ch) and ch.ready.sent and ch.ready.received):
         return ch, ()
-    if _is_settled_for_close(ch) or rate == views.next_feerate(ch, local=False):  # bolt2.shutdown.our_updates
+    if _is_settled_for_close(ch) or feerate_per_kw == views.next_feerate_per_kw(
+        ch, local=False
+    ):  # bolt2.shutdown.our_updates
         return ch, ()
-    if not all(limits.affords_feerate(each, rate, policy) for each in (ch, *fundings.on_candidates(ch))):
+    if not all(
+        limits.affords_feerate(each, feerate_per_kw, policy) for each in (ch, *fundings.on_candidates(ch))
+    ):
         return ch, ()
-    after = replace(with_feerate(ch, ch.feerates | {UpdateState.ADD_SENT: rate}), unsigned_changes=True)
-    return after, (SendMessage(bolt2.UpdateFee(ch.channel_id, rate)),)
+    after = replace(
+        with_feerate(ch, ch.feerates | {UpdateState.ADD_SENT: feerate_per_kw}), unsigned_changes=True
+    )
+    return after, (SendMessage(bolt2.UpdateFee(ch.channel_id, feerate_per_kw)),)
 
 
 def _is_settled_for_close(ch: Channel) -> bool:

@@ -63,8 +63,8 @@ def open_outgoing(
         )
         open_checks.check_request(request, context, channel_type, policy)
         form = format_of(channel_type)
-        rate = capped(request.feerate_per_kw, policy, request.funding_sat, form=form)
-        request = replace(request, feerate_per_kw=rate)
+        feerate_per_kw = capped(request.feerate_per_kw, policy, request.funding_sat, form=form)
+        request = replace(request, feerate_per_kw=feerate_per_kw)
     except Refused as why:
         return None, (CommandReply(request.command_id, str(why)),)
     local = _our_party(

@@ -120,10 +120,10 @@ def awaited_responses(ch: Channel) -> tuple[AwaitedResponse, ...]:
 def with_feerate(ch: Channel, feerates: dict[UpdateState, int]) -> Channel:
     """The channel with these pending feerates, and its totals recomputed where they changed."""
     after = replace(ch, feerates=feerates)
-    local, remote = (views.next_feerate(after, local=side) for side in (True, False))
-    if local != views.next_feerate(ch, local=True):
+    local, remote = (views.next_feerate_per_kw(after, local=side) for side in (True, False))
+    if local != views.next_feerate_per_kw(ch, local=True):
         after = replace(after, local_view=views.recounted(after, local, local=True))
-    if remote != views.next_feerate(ch, local=False):
+    if remote != views.next_feerate_per_kw(ch, local=False):
         after = replace(after, remote_view=views.recounted(after, remote, local=False))
     return after
 
@@ -178,8 +178,8 @@ def _moved_feerates(ch: Channel, moves: StateTransitions) -> Channel:
     table = moves.ours if ch.is_opener else moves.theirs
     feerates = {}
     # the oldest first, so that a newer one takes the place of an older one in the same state
-    for state, rate in sorted(ch.feerates.items(), reverse=True):
-        feerates[table.get(state, state)] = rate
+    for state, feerate_per_kw in sorted(ch.feerates.items(), reverse=True):
+        feerates[table.get(state, state)] = feerate_per_kw
     return with_feerate(ch, feerates)
 
 
@@ -223,7 +223,12 @@ def forget_uncommitted(ch: Channel) -> tuple[Channel, Effects]:
         remote_view=remote_view,
     )
     ch = with_feerate(
-        ch, {state: rate for state, rate in ch.feerates.items() if state is not UpdateState.ADD_SENT}
+        ch,
+        {
+            state: feerate_per_kw
+            for state, feerate_per_kw in ch.feerates.items()
+            if state is not UpdateState.ADD_SENT
+        },
     )
     ch = replace(ch, unsigned_changes=needs_signature(ch))
     return ch, tuple(HtlcDropped(htlc.id) for htlc in dropped)

@@ -34,12 +34,12 @@ MAX_CACHED_THRESHOLDS = 4_096  # dust limits and fee rates of busy channels
 _COMMITTED = UpdateState.COMMITTED  # in Python 3.11 naming a member costs as much as a call
 
 
-def next_feerate(ch: Channel, *, local: bool) -> int:
+def next_feerate_per_kw(ch: Channel, *, local: bool) -> int:
     """The feerate of one side's next commitment: the newest update_fee that applies to it."""
     if len(ch.feerates) == 1:
         return ch.feerates[_COMMITTED]
     first = UpdateState.ADD_REVOKED if ch.is_opener is local else UpdateState.ADD_SENT
-    return min((state, rate) for state, rate in ch.feerates.items() if state >= first)[1]
+    return min((state, feerate_per_kw) for state, feerate_per_kw in ch.feerates.items() if state >= first)[1]
 
 
 class TrimThresholds(Struct, frozen=True):
@@ -54,17 +54,17 @@ class TrimThresholds(Struct, frozen=True):
 
 def dust(ch: Channel, *, local: bool, feerate_per_kw: int | None = None) -> TrimThresholds:
     """The trim thresholds of one side's next commitment, or of one at this feerate."""
-    rate = next_feerate(ch, local=local) if feerate_per_kw is None else feerate_per_kw
-    return _dust((ch.local if local else ch.remote).dust_limit_sat, ch.form, rate, local)
+    rate_per_kw = next_feerate_per_kw(ch, local=local) if feerate_per_kw is None else feerate_per_kw
+    return _dust((ch.local if local else ch.remote).dust_limit_sat, ch.form, rate_per_kw, local)
 
 
 @lru_cache(maxsize=MAX_CACHED_THRESHOLDS)
-def _dust(limit_sat: int, form: CommitmentFormat, rate: int, local: bool) -> TrimThresholds:
-    raised = dust_feerate_per_kw(rate)
+def _dust(limit_sat: int, form: CommitmentFormat, feerate_per_kw: int, local: bool) -> TrimThresholds:
+    raised = dust_feerate_per_kw(feerate_per_kw)
     # what we offer is offered by the holder on our commitment, and to the holder on theirs
     return TrimThresholds(
-        trim_threshold_sat(limit_sat, form, rate, local) * SAT,
-        trim_threshold_sat(limit_sat, form, rate, not local) * SAT,
+        trim_threshold_sat(limit_sat, form, feerate_per_kw, local) * SAT,
+        trim_threshold_sat(limit_sat, form, feerate_per_kw, not local) * SAT,
         trim_threshold_sat(limit_sat, form, raised, local) * SAT,
         trim_threshold_sat(limit_sat, form, raised, not local) * SAT,
     )

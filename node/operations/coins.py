@@ -130,7 +130,10 @@ def bump_tx(
     yes: Yes = False,
 ) -> None:
     """Speed up an unconfirmed transaction: a withdrawal by RBF, a channel funding or a deposit by CPFP."""
-    rate, max_fee_sat = per_kw(sat_per_vbyte), None if max_fee is None else parse_sat(max_fee, "--max-fee")
+    feerate_per_kw, max_fee_sat = (
+        per_kw(sat_per_vbyte),
+        None if max_fee is None else parse_sat(max_fee, "--max-fee"),
+    )
     found = node.transactiondetails(txids=[txid])
     if not found:
         raise DoesNotExist(f"txid: the wallet has no such transaction: {txid}; see `lnnode transactions`")
@@ -138,7 +141,7 @@ def bump_tx(
     is_funding = any(each["funding_txid"] == name for each in node.channels())
     if not (cpfp or is_funding) and all(each["ours"] for each in found[0]["inputs"]):
         confirm_spending(f"Replace {name} by one that pays {sat_per_vbyte:g} sat/vB?", yes=yes)
-        made = node.rbf(txid=name, less_fee=less_fee, feerate_per_kw=rate, max_fee_sat=max_fee_sat)
+        made = node.rbf(txid=name, less_fee=less_fee, feerate_per_kw=feerate_per_kw, max_fee_sat=max_fee_sat)
         typer.echo(f"replaced by {made['txid']}, with a fee of {made['fee_sat']:,} sat")
         return
     if less_fee:
@@ -148,7 +151,9 @@ def bump_tx(
         raise Refused(f"txid: {name} has no output of the wallet, so no child can pay for it (CPFP)")
     confirm_spending(f"Add a child that raises {name} to {sat_per_vbyte:g} sat/vB?", yes=yes)
     made = node.cpfp(
-        coin=f"{name}:{max(ours, key=ours.__getitem__)}", feerate_per_kw=rate, max_fee_sat=max_fee_sat
+        coin=f"{name}:{max(ours, key=ours.__getitem__)}",
+        feerate_per_kw=feerate_per_kw,
+        max_fee_sat=max_fee_sat,
     )
     typer.echo(f"its child {made['txid']} pays a fee of {made['fee_sat']:,} sat")
 

@@ -65,7 +65,7 @@ def splice(
         raise Refused("--bump keeps the splice's amount, address and UTXOs; leave those out")
     amount_sat = 0 if bump else _signed_sat(amount)
     limit_sat = None if max_fee_sat is None else parse_sat(max_fee_sat, "--max-fee-sat")
-    found, rate = find_channel(node.channels(), channel), given_per_kw(sat_per_vbyte)
+    found, feerate_per_kw = find_channel(node.channels(), channel), given_per_kw(sat_per_vbyte)
     name, patient = f"channel {channel_name(found)} with {found['node_id']}", node.within(OPEN_ANSWER_S)
     if bump:
         confirm_spending(f"Pay a higher fee for the splice of {name}?", yes=yes)
@@ -75,13 +75,15 @@ def splice(
         confirm_spending(f"Splice {-amount_sat:,} sat out of {name}, to {to or 'the wallet'}?", yes=yes)
     with waiting("splicing"):
         if bump:
-            made = patient.bumpsplice(found["channel_id"], feerate_per_kw=rate, max_fee_sat=limit_sat)
+            made = patient.bumpsplice(
+                found["channel_id"], feerate_per_kw=feerate_per_kw, max_fee_sat=limit_sat
+            )
         else:
             made = patient.splice(
                 found["channel_id"],
                 amount_sat,
                 address=to or "",
-                feerate_per_kw=rate,
+                feerate_per_kw=feerate_per_kw,
                 coins=coin or None,
                 max_fee_sat=limit_sat,
             )

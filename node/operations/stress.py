@@ -39,8 +39,8 @@ def stress(
 ) -> None:
     """Forecast the fees and losses of force closes in a fee spike, and the deposit that prevents them. Closes nothing."""
     node_id = None if peer is None else _node_id(node, peer)
-    rate = given_per_kw(sat_per_vbyte)
-    seen = node.within(ANSWER_S).stress(feerate_per_kw=rate, node_id=node_id)
+    feerate_per_kw = given_per_kw(sat_per_vbyte)
+    seen = node.within(ANSWER_S).stress(feerate_per_kw=feerate_per_kw, node_id=node_id)
     if as_json:
         print_json(seen)
         return

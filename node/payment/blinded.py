@@ -28,13 +28,13 @@ def without_own_hop(info: BlindedPayInfo, relay: PaymentRelay) -> BlindedPayInfo
     """A path's fees and delta without its first hop, which is ours. Rounding never underpays."""
     scale = MILLION + relay.fee_proportional_millionths
     base_msat = max(0, -((relay.fee_base_msat - info.fee_base_msat) * MILLION // scale))
-    rate = max(
+    fee_ppm = max(
         0, -((relay.fee_proportional_millionths - info.fee_proportional_millionths) * MILLION // scale)
     )
     return replace(
         info,
-        fee_base_msat=base_msat + (rate > 0),
-        fee_proportional_millionths=rate,
+        fee_base_msat=base_msat + (fee_ppm > 0),
+        fee_proportional_millionths=fee_ppm,
         cltv_expiry_delta=max(0, info.cltv_expiry_delta - relay.cltv_expiry_delta),
     )
 

@@ -78,15 +78,17 @@ def aggregate(
     relays: Sequence[PaymentRelay], final_cltv_delta: int, htlc_minimum_msat: int, htlc_maximum_msat: int
 ) -> BlindedPayInfo:
     """The hops' fees and deltas as one. Raises Refused if they are too large for an invoice."""
-    base_msat = rate = 0
+    base_msat = fee_ppm = 0
     for relay in reversed(relays):
-        own_rate = relay.fee_proportional_millionths
-        base_msat = relay.fee_base_msat + _ceiling(base_msat * (MILLION + own_rate), MILLION)
-        rate += own_rate + _ceiling(rate * own_rate, MILLION)
+        own_fee_ppm = relay.fee_proportional_millionths
+        base_msat = relay.fee_base_msat + _ceiling(base_msat * (MILLION + own_fee_ppm), MILLION)
+        fee_ppm += own_fee_ppm + _ceiling(fee_ppm * own_fee_ppm, MILLION)
     delta = final_cltv_delta + sum(relay.cltv_expiry_delta for relay in relays)
-    if max(base_msat, rate) >= 1 << 32 or delta >= 1 << 16:
-        raise Refused(f"a blinded path of {base_msat} msat, {rate} ppm and {delta} blocks cannot be encoded")
-    return BlindedPayInfo(base_msat, rate, delta, htlc_minimum_msat, htlc_maximum_msat)
+    if max(base_msat, fee_ppm) >= 1 << 32 or delta >= 1 << 16:
+        raise Refused(
+            f"a blinded path of {base_msat} msat, {fee_ppm} ppm and {delta} blocks cannot be encoded"
+        )
+    return BlindedPayInfo(base_msat, fee_ppm, delta, htlc_minimum_msat, htlc_maximum_msat)
 
 
 def _ceiling(dividend: int, divisor: int) -> int:

@@ -389,22 +389,26 @@ class _ForecastSimulation:
 
     def _claim_directly(self, close: ForecastClose, due: ForecastHtlc) -> None:
         """Claim an HTLC on the peer's commitment. The fee comes from the output, by the sweeper's curve."""
-        weight, rate = DIRECT_TIMEOUT_WEIGHT if due.locktime else DIRECT_SUCCESS_WEIGHT, self._feerate_per_kw
-        if fee_sat(rate, weight) * 100 > due.sat * LAST_BUDGET_PERCENT:
+        weight, feerate_per_kw = (
+            DIRECT_TIMEOUT_WEIGHT if due.locktime else DIRECT_SUCCESS_WEIGHT,
+            self._feerate_per_kw,
+        )
+        if fee_sat(feerate_per_kw, weight) * 100 > due.sat * LAST_BUDGET_PERCENT:
             self._lose(close, due)
             return
         if due.deadline_height:
             left_blocks = due.deadline_height - max(self._height, due.locktime)
             most = min(due.sat * claim_fees.BUDGET_PERCENT * 10 // weight, claim_fees.MAX_FEERATE_PER_KW)
-            rate = min(
-                claim_fees.curve_per_kw(rate, most, left_blocks), claim_fees.FIRST_FEERATE_FACTOR * rate
+            feerate_per_kw = min(
+                claim_fees.curve_per_kw(feerate_per_kw, most, left_blocks),
+                claim_fees.FIRST_FEERATE_FACTOR * feerate_per_kw,
             )
-        self._costs[close.channel_id].htlc_fee_sat += fee_sat(rate, weight)
+        self._costs[close.channel_id].htlc_fee_sat += fee_sat(feerate_per_kw, weight)
 
     def _sweep(self, close: ForecastClose, sat: int) -> None:
         """Add the fee of a sweep without a deadline, which waits for a low feerate."""
-        rate = min(self._feerate_per_kw, claim_fees.NO_DEADLINE_FEERATE_PER_KW)
-        self._costs[close.channel_id].sweep_sat += min(sat, fee_sat(rate, SWEEP_WEIGHT))
+        feerate_per_kw = min(self._feerate_per_kw, claim_fees.NO_DEADLINE_FEERATE_PER_KW)
+        self._costs[close.channel_id].sweep_sat += min(sat, fee_sat(feerate_per_kw, SWEEP_WEIGHT))
 
     def _lose(self, close: ForecastClose, due: ForecastHtlc) -> None:
         if due.deadline_height and due.payment not in self._lost_payments:

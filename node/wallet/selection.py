@@ -112,16 +112,20 @@ def _pools(usable: Sequence[CandidateUtxo], reserve_sat: int) -> Iterator[Sequen
 
 def _gather(order: SpendRequest, pool: Sequence[CandidateUtxo]) -> tuple[CandidateUtxo, ...] | None:
     """The largest UTXOs until one more suffices, and then the smallest that does."""
-    rate = 0 if order.less_fee else order.feerate_per_kw
+    feerate_per_kw = 0 if order.less_fee else order.feerate_per_kw
     inputs, left = list(order.required), list(pool)
     while (lacking_sat := _lacking_sat(order, inputs)) > 0 or not inputs:
         if not left:
             return None
         while lacking_sat > 0 and left:  # by an estimate, which the loop around it corrects
-            is_last = net_sat(left[-1], rate) >= lacking_sat
-            at = next(n for n, u in enumerate(left) if net_sat(u, rate) >= lacking_sat) if is_last else -1
+            is_last = net_sat(left[-1], feerate_per_kw) >= lacking_sat
+            at = (
+                next(n for n, u in enumerate(left) if net_sat(u, feerate_per_kw) >= lacking_sat)
+                if is_last
+                else -1
+            )
             inputs.append(left.pop(at))
-            lacking_sat -= net_sat(inputs[-1], rate)
+            lacking_sat -= net_sat(inputs[-1], feerate_per_kw)
         if not inputs:
             inputs.append(left.pop(0))
     return tuple(inputs)
@@ -188,9 +192,11 @@ def _least_change_sat(order: SpendRequest) -> int:
 
 
 def _fee_sat(order: SpendRequest, inputs: Sequence[CandidateUtxo], change_outputs: int) -> int:
-    rate, weight = order.feerate_per_kw, _weight(inputs, order.outputs, change_outputs)
+    feerate_per_kw, weight = order.feerate_per_kw, _weight(inputs, order.outputs, change_outputs)
     parents = {each.outpoint[0]: each for each in inputs if each.ancestor_weight}.values()
-    wanted_sat = fee_sat(rate, weight) + sum(ancestor_deficit_sat(each, rate) for each in parents)
+    wanted_sat = fee_sat(feerate_per_kw, weight) + sum(
+        ancestor_deficit_sat(each, feerate_per_kw) for each in parents
+    )
     return max(
         wanted_sat, order.replaced_fee_sat and order.replaced_fee_sat + fee_sat(INCREMENT_PER_KW, weight)
     )

@@ -100,8 +100,8 @@ REVERTS = (
     Bug(
         "close takes any feerate",
         "backend/api/handlers/closing.py",
-        "rate = arguments.feerate(feerate_per_kw)",
-        "rate = feerate_per_kw",
+        "rate_per_kw = arguments.checked_feerate_per_kw(feerate_per_kw)",
+        "rate_per_kw = feerate_per_kw",
         needs="channel_churn",
     ),
     Bug(

@@ -186,7 +186,7 @@ class Channels(RuleBasedStateMachine):
             for local in (True, False):
                 view = ch.local_view if local else ch.remote_view
                 offered, received = views.select(ch, views.NEXT, local=local)
-                assert view == views.recounted(ch, views.next_feerate(ch, local=local), local=local)
+                assert view == views.recounted(ch, views.next_feerate_per_kw(ch, local=local), local=local)
                 assert view.offered_msat == sum(h.amount_msat for h in offered)
                 assert view.received_msat == sum(h.amount_msat for h in received)
                 assert (view.offered_count, view.received_count) == (len(offered), len(received))

@@ -125,7 +125,7 @@ class PeerQuirks:
                 session,
                 funding_sat=funding_sat,
                 push_msat=0,
-                feerate_per_kw=backend.chain.commitment_feerate(anchors=True),
+                feerate_per_kw=backend.chain.commitment_feerate_per_kw(anchors=True),
                 announce=False,
                 kind=None,
                 batch=FundingBatch(backend.channels, 1, fund, timeout_s=signing_s + SIGNING_MARGIN_S),

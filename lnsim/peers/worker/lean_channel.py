@@ -111,7 +111,7 @@ class LeanChannel:
         self._holder, self._send = holder, send
         self._ours, self._theirs = NextCommitment(channel.local_view), NextCommitment(channel.remote_view)
         self._sides = commitments.side(channel, local=True), commitments.side(channel, local=False)
-        self._feerate = views.next_feerate(channel, local=False)
+        self._feerate = views.next_feerate_per_kw(channel, local=False)
         self._number = channel.funded.local_commit.number
         self._signed: bolt2.CommitmentSigned | None = None  # our newest commitment, unless it is the first
         self._remote = channel.funded.remote_commit

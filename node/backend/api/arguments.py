@@ -87,7 +87,7 @@ def channel_type(text: str | None, *, scid_alias: bool) -> ChannelType | None:
     return ChannelType(text in (None, "anchors"), scid_alias, zero_fee=text == "zero_fee_commitments")
 
 
-def feerate(per_kw: int, floor_per_kw: int = MIN_FEERATE_PER_KW) -> int:
+def checked_feerate_per_kw(per_kw: int, floor_per_kw: int = MIN_FEERATE_PER_KW) -> int:
     """`floor_per_kw`: what bitcoind's mempool takes, for a transaction whose fee no peer has to agree to."""
     least_per_kw = floor_per_kw if floor_per_kw < ONE_SAT_PER_VBYTE else MIN_FEERATE_PER_KW
     if not max(1, least_per_kw) <= per_kw <= MAX_FEERATE_PER_KW:
@@ -95,10 +95,10 @@ def feerate(per_kw: int, floor_per_kw: int = MIN_FEERATE_PER_KW) -> int:
             f"feerate_per_kw: {max(1, least_per_kw)} to {MAX_FEERATE_PER_KW} is allowed, not {per_kw}; 1 sat/vB is "
             "250 sat/kw. Less needs a bitcoind that relays it, and is not for closes or splices"
         )
-    return max(per_kw, least_feerate(floor_per_kw))
+    return max(per_kw, least_feerate_per_kw(floor_per_kw))
 
 
-def least_feerate(floor_per_kw: int) -> int:
+def least_feerate_per_kw(floor_per_kw: int) -> int:
     """A little above the floor, since a fee is rounded down and bitcoind's minimum up."""
     return min(floor_per_kw + MIN_FEERATE_PER_KW - ONE_SAT_PER_VBYTE, MIN_FEERATE_PER_KW)
 

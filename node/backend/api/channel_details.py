@@ -105,14 +105,14 @@ def _commitment(record: ChannelRecord) -> CommitmentInfo | None:
 
 
 def _remote_base_fee_sat(ch: Channel) -> int:
-    rate = ch.funded.remote_commit.feerate_per_kw
+    feerate_per_kw = ch.funded.remote_commit.feerate_per_kw
     dust, (offered, received) = (
-        sides.dust(ch, local=False, feerate_per_kw=rate),
+        sides.dust(ch, local=False, feerate_per_kw=feerate_per_kw),
         sides.select(ch, sides.UNREVOKED, local=False),
     )
     count = sum(each.amount_msat >= dust.offered_msat for each in offered)
     return commitment_fee_sat(
-        ch.form, rate, count + sum(each.amount_msat >= dust.received_msat for each in received)
+        ch.form, feerate_per_kw, count + sum(each.amount_msat >= dust.received_msat for each in received)
     )
 
 

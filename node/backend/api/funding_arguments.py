@@ -19,8 +19,10 @@ def funding_options(
 ) -> FundingTxOptions:
     if min_confirmations > MAX_CONFIRMATIONS:
         raise Invalid(f"min_confirmations: {min_confirmations} is out of range; use 0 to {MAX_CONFIRMATIONS}")
-    rate = None if feerate_per_kw is None else arguments.feerate(feerate_per_kw, floor_per_kw)
-    return FundingTxOptions(arguments.coins(coins or ()), rate, min_confirmations)
+    rate_per_kw = (
+        None if feerate_per_kw is None else arguments.checked_feerate_per_kw(feerate_per_kw, floor_per_kw)
+    )
+    return FundingTxOptions(arguments.coins(coins or ()), rate_per_kw, min_confirmations)
 
 
 def checked_label(label: str) -> str:

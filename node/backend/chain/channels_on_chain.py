@@ -449,7 +449,7 @@ class ChainService:
         """Whether `feerate_per_kw` is the configured fallback."""
         return self._commitment_fees.is_fallback
 
-    def commitment_feerate(self, *, anchors: bool) -> int:
+    def commitment_feerate_per_kw(self, *, anchors: bool) -> int:
         """The first commitment's feerate for a channel that we open now."""
         return for_opening(self._commitment_fees.market, anchors=anchors)
 
@@ -466,11 +466,17 @@ class ChainService:
         if (record := wants[0][0]).channel.dual is not None:
             self.contributions.run(record, ask_wallet(record.channel))
             return
-        rate = funding_options.feerate_per_kw or self.feerate_per_kw  # bolt2.funding_created.our_fee
+        feerate_per_kw = (
+            funding_options.feerate_per_kw or self.feerate_per_kw
+        )  # bolt2.funding_created.our_fee
         if self.lacks_fee_estimates and not funding_options.feerate_per_kw:
-            log.warning("fallback_feerate", feerate_per_kw=rate)
+            log.warning("fallback_feerate", feerate_per_kw=feerate_per_kw)
         self.fundings.fund(
-            wants, rate, funding_options.coins, funding_options.min_confirmations, funding_options.max_fee_sat
+            wants,
+            feerate_per_kw,
+            funding_options.coins,
+            funding_options.min_confirmations,
+            funding_options.max_fee_sat,
         )
 
     async def quote(

@@ -77,13 +77,14 @@ def broadcast_action(txid: bytes, spends: frozenset[Outpoint], ch: Channel | Non
 def _is_replaced(made: Funding, known: Iterable[Funding]) -> bool:
     """Whether a rival has confirmed, or pays more and still can."""
 
-    def feerate(funding: Funding) -> int:
+    def feerate_per_kw(funding: Funding) -> int:
         splice = funding.splice
         can_confirm = splice is not None and splice.can_be_published
         return splice.shared.parameters.feerate_per_kw if splice and can_confirm else 0
 
     return any(
-        each.index == made.index and (each.info.height or feerate(each) > feerate(made)) for each in known
+        each.index == made.index and (each.info.height or feerate_per_kw(each) > feerate_per_kw(made))
+        for each in known
     )
 
 

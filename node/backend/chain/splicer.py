@@ -16,7 +16,7 @@ from node.bitcoin.transaction import TxOut
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.fundings import fundings
-from node.channel.interactive.fees import contribution_fee_sat, min_rbf_feerate
+from node.channel.interactive.fees import contribution_fee_sat, min_rbf_feerate_per_kw
 from node.channel.interactive.model import Contribution, ContributionRequest, SharedTransaction
 from node.channel.model import Channel
 from node.channel.splicing.quiescence import may_last
@@ -86,15 +86,15 @@ class Splicer:
 
         `rejection_reason` returns a reason not to begin after all. The caller holds `chain.spend_lock`.
         """
-        rate = options.feerate_per_kw or self._chain.feerate_per_kw
+        feerate_per_kw = options.feerate_per_kw or self._chain.feerate_per_kw
         channel = record.channel
         # a peer keeps an abandoned splice, since BOLT 2 cannot drop one, and accepts only an RBF of it
         previous = () if channel.has_pending_splice or channel.is_zero_conf else replaced(channel)
         if previous and not options.feerate_per_kw:
-            rate = max(rate, _rbf_feerate_for_fee(previous[-1]))
+            feerate_per_kw = max(feerate_per_kw, _rbf_feerate_per_kw(previous[-1]))
         async with self._funds(wanted.in_sat):
             return await self._run(
-                record, wanted, replace(options, feerate_per_kw=rate), previous, rejection_reason
+                record, wanted, replace(options, feerate_per_kw=feerate_per_kw), previous, rejection_reason
             )
 
     async def bump(self, record: ChannelRecord, options: FundingTxOptions) -> SharedTransaction:
@@ -105,12 +105,16 @@ class Splicer:
         if not previous:
             raise Refused("channel_id: the channel has no pending splice", error_code=ErrorCode.NOT_FOUND)
         before = previous[-1].parameters.feerate_per_kw
-        least = max(min_rbf_feerate(before), before + RELAY_STEP_PER_KW)
-        rate = options.feerate_per_kw or max(least, self._chain.feerate_per_kw)
-        if rate < least:
-            raise Invalid(f"feerate_per_kw: {rate} is too low to replace the splice; use at least {least}")
+        least = max(min_rbf_feerate_per_kw(before), before + RELAY_STEP_PER_KW)
+        feerate_per_kw = options.feerate_per_kw or max(least, self._chain.feerate_per_kw)
+        if feerate_per_kw < least:
+            raise Invalid(
+                f"feerate_per_kw: {feerate_per_kw} is too low to replace the splice; use at least {least}"
+            )
         request = replace(request_of(previous[-1]), label=pending_label(record.channel))
-        return await self._run(record, request, replace(options, feerate_per_kw=rate), previous, str)
+        return await self._run(
+            record, request, replace(options, feerate_per_kw=feerate_per_kw), previous, str
+        )
 
     @asynccontextmanager
     async def _funds(self, in_sat: int) -> AsyncIterator[None]:
@@ -211,11 +215,12 @@ class Splicer:
         )
 
 
-def _rbf_feerate_for_fee(previous: SharedTransaction) -> int:
+def _rbf_feerate_per_kw(previous: SharedTransaction) -> int:
     """A feerate at which even the smallest splice pays as much as this one, as BOLT 2 asks of an RBF."""
     smallest_weight = contribution_fee_sat(1_000, is_initiator=True, has_shared_input=True)
     return max(
-        min_rbf_feerate(previous.parameters.feerate_per_kw), -(-1_000 * previous.fee_sat // smallest_weight)
+        min_rbf_feerate_per_kw(previous.parameters.feerate_per_kw),
+        -(-1_000 * previous.fee_sat // smallest_weight),
     )
 
 

@@ -21,10 +21,10 @@ class TrafficHistory:
         statuses = {name: link.status for name, link in self._links.items() if link.status is not None}
         before, self._totals = self._totals, {name: s.bytes_in + s.bytes_out for name, s in statuses.items()}
         for name in {**self.bytes_per_s, **self._totals}:
-            rate = None
+            moved_per_s = None
             if (total := self._totals.get(name)) is not None:
                 moved = max(0, total - before.get(name, total))  # a restarted one counts from 0
-                rate = round(moved / elapsed_s) if elapsed_s > 0 else 0
-            samples = self.bytes_per_s[name] = (*self.bytes_per_s.get(name, ()), rate)[-KEPT_SAMPLES:]
+                moved_per_s = round(moved / elapsed_s) if elapsed_s > 0 else 0
+            samples = self.bytes_per_s[name] = (*self.bytes_per_s.get(name, ()), moved_per_s)[-KEPT_SAMPLES:]
             if samples.count(None) == len(samples):
                 del self.bytes_per_s[name]

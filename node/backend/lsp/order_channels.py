@@ -135,7 +135,7 @@ class OrderChannelOpener:
                 session,
                 funding_sat=capacity_sat,
                 push_msat=0,
-                feerate_per_kw=chain.commitment_feerate(anchors=anchors),
+                feerate_per_kw=chain.commitment_feerate_per_kw(anchors=anchors),
                 announce=announce,
                 kind=None,
                 batch=FundingBatch(self._channels, 1, fund, timeout_s=SIGN_S, options=tx_options),

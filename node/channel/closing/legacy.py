@@ -120,13 +120,13 @@ def _answer_range(ch: Channel, message: bolt2.ClosingSigned) -> ClosingFeeRange:
 
 def _own_range(ch: Channel) -> ClosingFeeRange:
     assert ch.closing is not None, "there is a close to negotiate"
-    weight, rates = _weight(ch), ch.closing.feerates
+    weight, feerates = _weight(ch), ch.closing.feerates
     # closes that release 0.1.0 began may go up to 100,000 sat/kw
-    high_per_kw = min(rates.max_per_kw, CLOSE_FEE_FACTOR * rates.preferred_per_kw)
+    high_per_kw = min(feerates.max_per_kw, CLOSE_FEE_FACTOR * feerates.preferred_per_kw)
     high_sat = min(high_per_kw * weight // 1000, _payable_sat(ch))
     if ch.is_opener:
         high_sat = capped_sat(ch, high_sat, ch.local.dust_limit_sat)
-    return ClosingFeeRange(min(rates.min_per_kw * weight // 1000, high_sat), high_sat)
+    return ClosingFeeRange(min(feerates.min_per_kw * weight // 1000, high_sat), high_sat)
 
 
 def capped_sat(ch: Channel, fee_sat: int, dust_sat: int) -> int:

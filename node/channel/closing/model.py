@@ -16,7 +16,8 @@ class ClosingFeerates(Struct, frozen=True):
 
     def capped(self, limit_per_kw: int) -> "ClosingFeerates":
         preferred, low, high = (
-            min(rate, limit_per_kw) for rate in (self.preferred_per_kw, self.min_per_kw, self.max_per_kw)
+            min(feerate_per_kw, limit_per_kw)
+            for feerate_per_kw in (self.preferred_per_kw, self.min_per_kw, self.max_per_kw)
         )
         return ClosingFeerates(preferred, low, high, limit_per_kw)
 

@@ -94,8 +94,8 @@ def bump_or_force_close(
         return replace(ch, closing=replace(closing, agreed_height=ch.height)), (StoreChannel(),)
     if ch.height >= closing.agreed_height + policy.close_patience_blocks:
         return force_close(ch, keys, "no block took the mutual close")
-    rates = closing.feerates
-    wanted_per_kw = min(feerates.for_close(ch, policy).preferred_per_kw, rates.max_per_kw)
+    fee_range = closing.feerates
+    wanted_per_kw = min(feerates.for_close(ch, policy).preferred_per_kw, fee_range.max_per_kw)
     can_raise = (
         ch.features.simple_close
         and ch.link is PeerConnectivity.ONLINE
@@ -103,10 +103,14 @@ def bump_or_force_close(
         and not closing.offer
     )
     since = max(closing.agreed_height, closing.raised_height)
-    if not can_raise or ch.height < since + RAISE_BLOCKS or wanted_per_kw * 4 < rates.preferred_per_kw * 5:
+    if (
+        not can_raise
+        or ch.height < since + RAISE_BLOCKS
+        or wanted_per_kw * 4 < fee_range.preferred_per_kw * 5
+    ):
         return ch, ()
     raised = replace(
-        closing, feerates=replace(rates, preferred_per_kw=wanted_per_kw), raised_height=ch.height
+        closing, feerates=replace(fee_range, preferred_per_kw=wanted_per_kw), raised_height=ch.height
     )
     return begin_simple(replace(ch, closing=raised), keys)
 

@@ -6,7 +6,7 @@ from node.channel import events
 from node.channel.dual import attempts
 from node.channel.dual.model import DualFunding, FundingAttempt
 from node.channel.effects import Effects, SendMessage
-from node.channel.interactive.fees import check_rbf_feerate, min_rbf_feerate
+from node.channel.interactive.fees import check_rbf_feerate, min_rbf_feerate_per_kw
 from node.channel.interactive.model import Contribution, NegotiationFailed
 from node.channel.model import Channel, ChannelLifecycle, PeerConnectivity
 from node.channel.parameters import MIN_FEERATE_PER_KW, ChannelAcceptanceLimits
@@ -34,10 +34,10 @@ def rejection_reason(ch: Channel) -> str:
     return f"{MAX_SIGNED} funding transactions are the limit" if len(ch.dual.signed) >= MAX_SIGNED else ""
 
 
-def least_feerate(dual: DualFunding) -> int:
+def least_feerate_per_kw(dual: DualFunding) -> int:
     """For our replacement: BOLT 2's step, or the one that mempools ask for."""
     previous = dual.signed[-1].tx.parameters.feerate_per_kw
-    return max(min_rbf_feerate(previous), previous + MIN_FEERATE_PER_KW)
+    return max(min_rbf_feerate_per_kw(previous), previous + MIN_FEERATE_PER_KW)
 
 
 def start(ch: Channel, command: events.BumpFunding) -> tuple[Channel, Effects]:
@@ -50,7 +50,7 @@ def start(ch: Channel, command: events.BumpFunding) -> tuple[Channel, Effects]:
         raise Refused("channel_id: the peer is not connected with option_dual_fund; use `bump-tx` for CPFP")
     if dual.attempt is not None or dual.is_aborting:
         raise Refused("channel_id: another replacement is being negotiated; try again")
-    if command.feerate_per_kw < (least := least_feerate(dual)):
+    if command.feerate_per_kw < (least := least_feerate_per_kw(dual)):
         raise Refused(
             f"feerate_per_kw: {command.feerate_per_kw} does not replace the funding; use at least {least}"
         )

@@ -58,7 +58,7 @@ def min_weight(tx: SharedTransaction, *, is_local: bool) -> int:
     return weight
 
 
-def min_rbf_feerate(previous_per_kw: int) -> int:
+def min_rbf_feerate_per_kw(previous_per_kw: int) -> int:
     """The lowest feerate that we propose for a replacement. Some peers ask for a step of 25 as well."""
     # bolt2.tx_init_rbf.our_feerate
     return max(previous_per_kw * 25 // 24, previous_per_kw + MIN_RBF_STEP_PER_KW)

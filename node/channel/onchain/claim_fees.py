@@ -135,13 +135,13 @@ def _target(blocks: int) -> int:
     return TARGETS[bisect_right(TARGETS, blocks, 1) - 1]
 
 
-def affords(claim: ClaimableOutput, weight: int, feerate: int) -> bool:
+def affords(claim: ClaimableOutput, weight: int, feerate_per_kw: int) -> bool:
     """Whether the fee is within the output's normal budget, BUDGET_PERCENT of its value."""
-    return feerate * weight // 1_000 <= claim.sat * BUDGET_PERCENT // 100
+    return feerate_per_kw * weight // 1_000 <= claim.sat * BUDGET_PERCENT // 100
 
 
-def fee_sat(feerate: int, weight: int) -> int:
-    return (feerate * weight + 999) // 1_000
+def fee_sat(feerate_per_kw: int, weight: int) -> int:
+    return (feerate_per_kw * weight + 999) // 1_000
 
 
 def input_weight(claim: ClaimableOutput) -> int:

@@ -121,14 +121,17 @@ def select(
     for utxo in confirmed:
         if suffices(need, found := spending(need, (*kept, utxo))):
             return found
-    best, rate = _gather(need, start, tuple(kept), confirmed[::-1][:MAX_INPUTS]), need.feerate_per_kw
+    best, feerate_per_kw = (
+        _gather(need, start, tuple(kept), confirmed[::-1][:MAX_INPUTS]),
+        need.feerate_per_kw,
+    )
     if len(confirmed) == len(free):
         return best
     unconfirmed = [each for each in free if each.ancestor_weight]
-    for utxo in sorted(unconfirmed, key=lambda each: (each.sat - net_sat(each, rate), -each.sat)):
+    for utxo in sorted(unconfirmed, key=lambda each: (each.sat - net_sat(each, feerate_per_kw), -each.sat)):
         if suffices(need, found := spending(need, (*kept, utxo))):
             return better(need, best, found)
-    unconfirmed.sort(key=lambda each: -net_sat(each, rate))
+    unconfirmed.sort(key=lambda each: -net_sat(each, feerate_per_kw))
     return _gather(need, best, best.inputs if best else tuple(kept), unconfirmed)
 
 
@@ -213,10 +216,12 @@ def spending(need: FeeRequirement, inputs: tuple[CandidateUtxo, ...]) -> FeeInpu
     if total_sat < left_sat:
         return None
     paid_sat = total_sat - left_sat + need.paid_sat
-    rate = paid_sat * 1_000 // weight
+    feerate_per_kw = paid_sat * 1_000 // weight
     if ancestor_weight:
-        rate = min(rate, (paid_sat + ancestor_fee_sat) * 1_000 // (weight + ancestor_weight))
-    return FeeInputSelection(inputs, change, weight, rate, total_sat - left_sat, ancestor_weight)
+        feerate_per_kw = min(
+            feerate_per_kw, (paid_sat + ancestor_fee_sat) * 1_000 // (weight + ancestor_weight)
+        )
+    return FeeInputSelection(inputs, change, weight, feerate_per_kw, total_sat - left_sat, ancestor_weight)
 
 
 def _split(sat: int, parts: int) -> tuple[int, ...]:

@@ -55,15 +55,15 @@ def _kit(
     feerate_per_kw: int,
 ) -> JusticeKit | None:
     """Rebuilding the commitment would take as long as the signature, so it is done only where amounts are equal."""
-    side, rate, point = commitments.side(ch, local=False), commit.feerate_per_kw, ch.revocations.point
+    side, rate_per_kw, point = commitments.side(ch, local=False), commit.feerate_per_kw, ch.revocations.point
     ours, theirs = views.select(ch, views.UNREVOKED, local=False)
     htlcs_sat = [
         htlc.amount_msat // SAT
         for htlcs, offered in ((ours, False), (theirs, True))
         for htlc in htlcs
-        if not is_trimmed(side.dust_limit_sat, side.form, rate, offered, htlc.amount_msat)
+        if not is_trimmed(side.dust_limit_sat, side.form, rate_per_kw, offered, htlc.amount_msat)
     ]
-    index, sat = holder_output(side, rate, commit.remote_msat, commit.local_msat, htlcs_sat)
+    index, sat = holder_output(side, rate_per_kw, commit.remote_msat, commit.local_msat, htlcs_sat)
     if not sat:
         return None
     # with the arguments of `commitments.build`, whose result is still cached

@@ -7,7 +7,7 @@ from node.channel import events, fundings
 from node.channel.effects import Effects, SendMessage, StoreChannel
 from node.channel.failing import warn
 from node.channel.interactive import construction
-from node.channel.interactive.fees import contribution_fee_sat, min_rbf_feerate
+from node.channel.interactive.fees import contribution_fee_sat, min_rbf_feerate_per_kw
 from node.channel.interactive.model import (
     NegotiationFailed,
     SharedInput,
@@ -68,12 +68,12 @@ def proceed(ch: Channel, policy: ChannelAcceptanceLimits) -> tuple[Channel, Effe
         return ch, effects + more
     if not state.sent:
         return quiescence.send_stfu(ch)
-    rate, amount_sat = attempt.feerate_per_kw, attempt.amount_sat
+    feerate_per_kw, amount_sat = attempt.feerate_per_kw, attempt.amount_sat
     message = (
-        bolt2.TxInitRbf(ch.channel_id, ch.height, rate, amount_sat)
+        bolt2.TxInitRbf(ch.channel_id, ch.height, feerate_per_kw, amount_sat)
         if attempt.is_rbf
         # our funding key stays: an old static channel backup recognises the channel by it
-        else bolt2.SpliceInit(ch.channel_id, amount_sat, rate, ch.height, ch.local.funding_pubkey)
+        else bolt2.SpliceInit(ch.channel_id, amount_sat, feerate_per_kw, ch.height, ch.local.funding_pubkey)
     )
     return _with_attempt(ch, replace(attempt, locktime=ch.height)), (SendMessage(message),)
 
@@ -89,8 +89,10 @@ def probe(ch: Channel, policy: ChannelAcceptanceLimits) -> Channel:
         return ch
     if ch.is_zero_conf or ch.closing is not None:  # bolt2.splice_rbf.zero_conf
         return ch
-    rate = max(min_rbf_feerate(splice.shared.parameters.feerate_per_kw), policy.close_feerate_per_kw)
-    attempt = SpliceAttempt(is_initiator=True, is_rbf=True, feerate_per_kw=rate, is_probe=True)
+    feerate_per_kw = max(
+        min_rbf_feerate_per_kw(splice.shared.parameters.feerate_per_kw), policy.close_feerate_per_kw
+    )
+    attempt = SpliceAttempt(is_initiator=True, is_rbf=True, feerate_per_kw=feerate_per_kw, is_probe=True)
     ch = fundings.with_splice(ch, funding, replace(splice, probes_left=splice.probes_left - 1))
     return _with_attempt(replace(ch, quiescence=Quiescence(is_initiator=True)), attempt)
 
@@ -108,12 +110,16 @@ def receive_proposal(
     if ch.splicing.attempt is not None or state.splice_txid:
         return warn(ch, "another splice is being negotiated")
     is_rbf = isinstance(message, bolt2.TxInitRbf)
-    rate = message.feerate if isinstance(message, bolt2.TxInitRbf) else message.funding_feerate_perkw
-    attempt = SpliceAttempt(is_initiator=False, is_rbf=is_rbf, feerate_per_kw=rate, locktime=message.locktime)
+    feerate_per_kw = (
+        message.feerate if isinstance(message, bolt2.TxInitRbf) else message.funding_feerate_perkw
+    )
+    attempt = SpliceAttempt(
+        is_initiator=False, is_rbf=is_rbf, feerate_per_kw=feerate_per_kw, locktime=message.locktime
+    )
     requests.check_proposal(ch, attempt, policy)
     reply: Message = bolt2.SpliceAck(ch.channel_id, 0, ch.local.funding_pubkey)
     if is_rbf:
-        amount_sat, contribution = requests.repeated_contribution(ch, rate)
+        amount_sat, contribution = requests.repeated_contribution(ch, feerate_per_kw)
         label = requests.pending_label(ch)
         attempt = replace(attempt, amount_sat=amount_sat, contribution=contribution, label=label)
         reply = bolt2.TxAckRbf(ch.channel_id, amount_sat)
@@ -294,9 +300,11 @@ def replace_disowned(ch: Channel, policy: ChannelAcceptanceLimits) -> tuple[Chan
     )
     if not splices or not is_due or ch.splicing.disowned_count > MAX_REPLACEMENTS:
         return ch, ()
-    rate = max(policy.close_feerate_per_kw, policy.min_feerate_per_kw)
-    fee_sat = contribution_fee_sat(rate, is_initiator=True, has_shared_input=True)
-    attempt = SpliceAttempt(is_initiator=True, is_rbf=False, feerate_per_kw=rate, amount_sat=-fee_sat)
+    feerate_per_kw = max(policy.close_feerate_per_kw, policy.min_feerate_per_kw)
+    fee_sat = contribution_fee_sat(feerate_per_kw, is_initiator=True, has_shared_input=True)
+    attempt = SpliceAttempt(
+        is_initiator=True, is_rbf=False, feerate_per_kw=feerate_per_kw, amount_sat=-fee_sat
+    )
     if fee_sat > ch.funding_sat // REPLACEMENT_FEE_SHARE or not requests.may_begin(ch, attempt, policy):
         return ch, ()
     return _with_attempt(replace(ch, quiescence=Quiescence(is_initiator=True)), attempt), (StoreChannel(),)

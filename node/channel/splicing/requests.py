@@ -12,7 +12,7 @@ from node.channel.interactive.fees import (
     WALLET_INPUT_WEIGHT,
     check_rbf_feerate,
     contribution_fee_sat,
-    min_rbf_feerate,
+    min_rbf_feerate_per_kw,
 )
 from node.channel.interactive.model import Contribution, NegotiationFailed, SharedTransaction
 from node.channel.model import (
@@ -84,7 +84,7 @@ def own_rejection_reason(ch: Channel, attempt: SpliceAttempt, policy: ChannelAcc
         return reason
     least_per_kw = MIN_FEERATE_PER_KW
     if attempt.is_rbf:
-        least_per_kw = min_rbf_feerate(replaced(ch)[-1].parameters.feerate_per_kw)
+        least_per_kw = min_rbf_feerate_per_kw(replaced(ch)[-1].parameters.feerate_per_kw)
         if len(ch.splicing.candidates) > MAX_SLOW_CANDIDATES:  # bolt2.splice_rbf.our_count
             least_per_kw = max(least_per_kw, policy.close_feerate_per_kw)
     if attempt.feerate_per_kw < least_per_kw:
@@ -273,7 +273,7 @@ def amount_rejection_reason(
 ) -> str:
     """Why the channel cannot take these contributions; empty if it can. Only a side that withdraws needs its reserve."""
     after = fundings.on_funding(ch, proposed_funding(ch, local_sat, remote_sat))
-    sat, feerate_per_kw = after.funding_sat, views.next_feerate(ch, local=True)
+    sat, feerate_per_kw = after.funding_sat, views.next_feerate_per_kw(ch, local=True)
     if sat > ch.funding_sat and sat >= LARGE_FUNDING_SAT and not ch.features.large_channel:
         return f"a capacity of {sat:,} sat needs option_support_large_channel on both sides"
     if sat > ch.funding_sat and sat > policy.max_funding_sat:

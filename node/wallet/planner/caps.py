@@ -130,9 +130,9 @@ def check(
     rbf_sat = 0
     if bump.replaces:
         weight += 0 if change_sat else CHANGE_WEIGHT  # the inputs may suffice for RBF only without change
-        rates = (each.fee_sat * 1_000 // each.weight for each in bump.replaces if each.weight)
+        feerates_per_kw = (each.fee_sat * 1_000 // each.weight for each in bump.replaces if each.weight)
         evicted_sat = sum(each.descendant_fee_sat for each in bump.replaces)
-        rbf_sat = max(evicted_sat, fee_sat(max(rates, default=0) + 1, weight + 4)) + fee_sat(
+        rbf_sat = max(evicted_sat, fee_sat(max(feerates_per_kw, default=0) + 1, weight + 4)) + fee_sat(
             INCREMENT_PER_KW, weight
         )
     feerate_per_kw = max(requested_per_kw, ceiling_per_kw(bump.requests, max(estimates.values())))

@@ -482,7 +482,7 @@ def test_the_running_sums_are_those_of_a_recount():
     for end in pair.ends:
         for local in (True, False):
             view = end.channel.local_view if local else end.channel.remote_view
-            rate = views.next_feerate(end.channel, local=local)
+            rate = views.next_feerate_per_kw(end.channel, local=local)
             assert view == views.recounted(end.channel, rate, local=local)
             offered, received = views.select(end.channel, views.NEXT, local=local)
             assert view.offered_msat == sum(h.amount_msat for h in offered)

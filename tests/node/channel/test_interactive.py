@@ -220,7 +220,7 @@ def test_the_feerate_of_a_replacement():  # bolt2.tx_init_rbf.feerate, bolt2.tx_
     fees.check_rbf_feerate(520, 541)
     with pytest.raises(NegotiationFailed, match="below 541"):
         fees.check_rbf_feerate(520, 540)
-    assert [fees.min_rbf_feerate(each) for each in (253, 2_400)] == [278, 2_500]
+    assert [fees.min_rbf_feerate_per_kw(each) for each in (253, 2_400)] == [278, 2_500]
 
 
 @pytest.mark.parametrize(

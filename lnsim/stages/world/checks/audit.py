@@ -175,7 +175,7 @@ def _sums(channel: Channel) -> Iterator[str]:
             yield f"a balance is negative on its funding {each.funded.funding.txid[::-1].hex()[:8]}"
     for local, view in ((True, channel.local_view), (False, channel.remote_view)):
         offered, received = views.select(channel, views.NEXT, local=local)
-        rate = views.next_feerate(channel, local=local)
+        rate = views.next_feerate_per_kw(channel, local=local)
         counted: CommitmentTotals = views.recounted(channel, rate, local=local)
         whose = "our" if local else "the peer's"
         if (counted.trimmed_count, counted.dust_msat) != (view.trimmed_count, view.dust_msat):

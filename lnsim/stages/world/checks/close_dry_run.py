@@ -241,7 +241,7 @@ def _too_late(end: _ChannelCopy) -> Iterator[str]:
     channel = end.record.channel
     if channel.is_broadcast_unsafe:
         return
-    rate = CALM_PER_KW if channel.type.zero_fee else views.next_feerate(channel, local=True)
+    rate = CALM_PER_KW if channel.type.zero_fee else views.next_feerate_per_kw(channel, local=True)
     worth_msat = 2 * views.cost_msat(channel, rate, channel.local_view.untrimmed_count)
     worth_msat += views.dust(channel, local=True).received_msat
     for is_offered, htlcs in ((True, channel.offered), (False, channel.received)):

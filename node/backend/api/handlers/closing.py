@@ -47,9 +47,11 @@ class ClosingHandlers(Handlers):
         if feerate_per_kw is None:
             feerates = for_close(record.channel, self._node.channels.policy)
         else:
-            rate = arguments.feerate(feerate_per_kw)
+            rate_per_kw = arguments.checked_feerate_per_kw(feerate_per_kw)
             feerates = ClosingFeerates(
-                rate, max(MIN_FEERATE_PER_KW, rate // 2), min(2 * rate, MAX_FEERATE_PER_KW)
+                rate_per_kw,
+                max(MIN_FEERATE_PER_KW, rate_per_kw // 2),
+                min(2 * rate_per_kw, MAX_FEERATE_PER_KW),
             )
         if max_feerate_per_kw is not None:
             if max_feerate_per_kw < (least := max(MIN_FEERATE_PER_KW, feerate_per_kw or 0)):
@@ -88,7 +90,7 @@ class ClosingHandlers(Handlers):
                 "to bump a cooperative close, use `cpfp` on our output (`lnnode bump-tx`), or with option_simple_close "
                 "repeat the call `close` with a higher feerate_per_kw"
             )
-        await self._check_bump(record, arguments.feerate(feerate_per_kw))
+        await self._check_bump(record, arguments.checked_feerate_per_kw(feerate_per_kw))
         await self._node.chain.sweeper.bump(record, feerate_per_kw)
         return {"channel_id": channel_id}
 

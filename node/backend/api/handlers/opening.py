@@ -91,12 +91,17 @@ class OpeningHandlers(Handlers):
         chain, most_sat = self._node.chain, self._node.channels.policy.max_funding_sat
         if not self._session(request).features.supports(Feature.OPTION_SUPPORT_LARGE_CHANNEL):
             most_sat = min(most_sat, LARGE_FUNDING_SAT - 1)
-        kept_sat, rate = chain.reserve.wanted_sat(1), tx_options.feerate_per_kw or chain.feerate_per_kw
+        kept_sat, feerate_per_kw = (
+            chain.reserve.wanted_sat(1),
+            tx_options.feerate_per_kw or chain.feerate_per_kw,
+        )
         kept_sat += await chain.reserve.surcharge_sat(1, tx_options.coins)
         free_sat = await chain.reserve.balance_sat() - chain.reserve.promised_sat - kept_sat
         all_sat = min(
             free_sat,
-            await chain.fundings.selectable_sat(tx_options.min_confirmations, tx_options.coins, rate),
+            await chain.fundings.selectable_sat(
+                tx_options.min_confirmations, tx_options.coins, feerate_per_kw
+            ),
         )
         if all_sat < self._node.channels.policy.min_funding_sat:
             raise Refused(
@@ -104,15 +109,15 @@ class OpeningHandlers(Handlers):
                 "which is too little for a channel"
             )
         quote = await chain.quote(
-            [TxOut(all_sat, p2wsh(b""))], replace(tx_options, feerate_per_kw=rate), less_fee=True
+            [TxOut(all_sat, p2wsh(b""))], replace(tx_options, feerate_per_kw=feerate_per_kw), less_fee=True
         )
         tx = parse(quote.tx)
         # without change to absorb it, bitcoind's rounding of each input's fee would leave the inputs short
-        margin_sat = 0 if len(tx.outputs) > 1 else fee_sat(rate, 4 * (len(tx.inputs) + 1))
+        margin_sat = 0 if len(tx.outputs) > 1 else fee_sat(feerate_per_kw, 4 * (len(tx.inputs) + 1))
         funding_sat = all_sat - quote.fee_sat - margin_sat
         coins = tuple(each.outpoint for each in tx.inputs) if funding_sat <= most_sat else tx_options.coins
         return replace(request, funding_sat=min(funding_sat, most_sat)), FundingTxOptions(
-            coins, rate, tx_options.min_confirmations
+            coins, feerate_per_kw, tx_options.min_confirmations
         )
 
     async def openmany(
@@ -192,7 +197,7 @@ class OpeningHandlers(Handlers):
             session,
             funding_sat=request.funding_sat,
             push_msat=request.push_msat,
-            feerate_per_kw=self._node.chain.commitment_feerate(anchors=anchors),
+            feerate_per_kw=self._node.chain.commitment_feerate_per_kw(anchors=anchors),
             announce=request.announce,
             kind=kind,
             batch=batch,

@@ -101,7 +101,7 @@ class TransactionHandlers(Handlers):
         except ChainUnavailable as error:
             raise Refused(str(error)) from error
         per_kw = estimate or self._node.chain.feerate_per_kw
-        least_per_kw = arguments.least_feerate(self._node.chain.floor_per_kw)
+        least_per_kw = arguments.least_feerate_per_kw(self._node.chain.floor_per_kw)
         return {"feerate_per_kw": max(per_kw, MIN_FEERATE_PER_KW), "least_per_kw": least_per_kw}
 
     async def withdraw(
@@ -199,8 +199,10 @@ class TransactionHandlers(Handlers):
 
     async def _all_sat(self, tx_options: FundingTxOptions, free_sat: int) -> int:
         chain = self._node.chain
-        rate = tx_options.feerate_per_kw or chain.feerate_per_kw
-        held_sat = await chain.fundings.selectable_sat(tx_options.min_confirmations, tx_options.coins, rate)
+        feerate_per_kw = tx_options.feerate_per_kw or chain.feerate_per_kw
+        held_sat = await chain.fundings.selectable_sat(
+            tx_options.min_confirmations, tx_options.coins, feerate_per_kw
+        )
         if free_sat and not held_sat:
             raise Refused(
                 f"the wallet has no UTXO with {tx_options.min_confirmations} confirmations that is free; see `coins`"
@@ -218,7 +220,9 @@ class TransactionHandlers(Handlers):
         async with chain.spending():
             txid, fee_sat = await _sent(
                 chain.manual.cpfp(
-                    outpoint, arguments.feerate(feerate_per_kw, chain.floor_per_kw), max_fee_sat
+                    outpoint,
+                    arguments.checked_feerate_per_kw(feerate_per_kw, chain.floor_per_kw),
+                    max_fee_sat,
                 )
             )
         return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
@@ -230,7 +234,10 @@ class TransactionHandlers(Handlers):
         labels = await self._read(lambda store: LABEL_OF_TXID.read(store, name))
         async with chain.spending():
             replacing = chain.manual.rbf(
-                name, arguments.feerate(feerate_per_kw, chain.floor_per_kw), max_fee_sat, less_fee=less_fee
+                name,
+                arguments.checked_feerate_per_kw(feerate_per_kw, chain.floor_per_kw),
+                max_fee_sat,
+                less_fee=less_fee,
             )
             sent, fee_sat = await _sent(replacing)
         return {**self._labelled(sent, labels[0].label if labels else ""), "fee_sat": fee_sat}
@@ -241,13 +248,13 @@ class TransactionHandlers(Handlers):
 
     async def splitreserve(self, *, feerate_per_kw: int | None) -> SentWithFee:
         chain = self._node.chain
-        rate = (
+        rate_per_kw = (
             chain.feerate_per_kw
             if feerate_per_kw is None
-            else arguments.feerate(feerate_per_kw, chain.floor_per_kw)
+            else arguments.checked_feerate_per_kw(feerate_per_kw, chain.floor_per_kw)
         )
         async with chain.spending():
-            txid, fee_sat = await _sent(chain.manual.split_reserve(rate))
+            txid, fee_sat = await _sent(chain.manual.split_reserve(rate_per_kw))
         return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
 
     async def broadcast(self, *, tx: str, label: str) -> SentTransaction:

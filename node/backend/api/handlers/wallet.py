@@ -137,7 +137,7 @@ class WalletHandlers(Handlers):
         await self._node.migration.begin(
             None
             if feerate_per_kw is None
-            else arguments.feerate(feerate_per_kw, self._node.chain.floor_per_kw)
+            else arguments.checked_feerate_per_kw(feerate_per_kw, self._node.chain.floor_per_kw)
         )
         return self._migration() or Empty()
 

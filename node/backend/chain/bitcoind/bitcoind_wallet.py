@@ -341,8 +341,8 @@ class BitcoindWallet:
     async def send_to_address(
         self, address: str, amount_sat: int, feerate_per_kw: int, *, less_fee: bool = False
     ) -> bytes:
-        feerate = Decimal(feerate_per_kw * WEIGHT_PER_VBYTE) / 1000  # sat/vB
-        options = [address, btc_of(amount_sat), "", "", less_fee, True, None, "unset", None, feerate]
+        sat_per_vbyte = Decimal(feerate_per_kw * WEIGHT_PER_VBYTE) / 1000  # sat/vB
+        options = [address, btc_of(amount_sat), "", "", less_fee, True, None, "unset", None, sat_per_vbyte]
         return hash_of(await self.rpc.call("sendtoaddress", *options))
 
     async def script_of(self, address: str) -> bytes:

@@ -226,16 +226,16 @@ class BitcoindClient(BitcoindWallet):
 
     async def fee_estimate(self, target: int) -> int | None:
         try:
-            feerate = (await self.rpc.call("estimatesmartfee", target)).get("feerate")
+            btc_per_kvb = (await self.rpc.call("estimatesmartfee", target)).get("feerate")
         except BitcoindRpcError:  # -blocksonly has no estimator
-            feerate = None
-        if feerate is None:  # for hours after long downtime; the mempool's floor is known at once
+            btc_per_kvb = None
+        if btc_per_kvb is None:  # for hours after long downtime; the mempool's floor is known at once
             mempool = await self.rpc.call("getmempoolinfo")
             if mempool["mempoolminfee"] > mempool["minrelaytxfee"]:
-                feerate = mempool["mempoolminfee"] * ABOVE_FLOOR
+                btc_per_kvb = mempool["mempoolminfee"] * ABOVE_FLOOR
         else:
             with suppress(BitcoindRpcError):
                 mempool = await self.rpc.call("getmempoolinfo")
                 if mempool["mempoolminfee"] > mempool["minrelaytxfee"]:
-                    feerate = max(feerate, mempool["mempoolminfee"] * FLOOR_MARGIN)
-        return None if feerate is None else sat_of(feerate) // WEIGHT_PER_VBYTE
+                    btc_per_kvb = max(btc_per_kvb, mempool["mempoolminfee"] * FLOOR_MARGIN)
+        return None if btc_per_kvb is None else sat_of(btc_per_kvb) // WEIGHT_PER_VBYTE

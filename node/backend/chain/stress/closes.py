@@ -91,14 +91,14 @@ class CloseModeler:
     def _unconfirmed(self, ch: Channel, *, is_ours: bool) -> ForecastClose:
         _, local_commit, remote_commit = ch.funded
         commit = local_commit if is_ours else ch.remote_next or remote_commit
-        rate, form = commit.feerate_per_kw, ch.form
-        limits = views.dust(ch, local=is_ours, feerate_per_kw=rate)
+        feerate_per_kw, form = commit.feerate_per_kw, ch.form
+        limits = views.dust(ch, local=is_ours, feerate_per_kw=feerate_per_kw)
         offered, received = views.select(ch, views.SIGNED if is_ours else EITHER_UNREVOKED, local=is_ours)
         sides = [(h, True, h.amount_msat >= limits.offered_msat) for h in offered]
         sides += [(h, False, h.amount_msat >= limits.received_msat) for h in received]
         count = sum(has_output for _, _, has_output in sides)
         forecast_htlcs = [(self._due(ch, h, is_offered=o, is_ours=is_ours), has) for h, o, has in sides]
-        fee_sat = commitment_fee_sat(form, rate, count)
+        fee_sat = commitment_fee_sat(form, feerate_per_kw, count)
         cost_sat = fee_sat + 2 * form.anchor_sat
         least_sat = (ch.local if is_ours else ch.remote).dust_limit_sat
         ours_sat = commit.local_msat // SAT - cost_sat * ch.is_opener
@@ -135,7 +135,9 @@ class CloseModeler:
         self.has_open_outcome |= is_open
         if is_open and not is_offered and not self._is_settled:
             return None
-        rate = ch.funded.local_commit.feerate_per_kw if is_ours and not ch.form.needs_fee_input else None
+        feerate_per_kw = (
+            ch.funded.local_commit.feerate_per_kw if is_ours and not ch.form.needs_fee_input else None
+        )
         return ForecastHtlc(
             payment=other if is_offered and other is not None else key,
             sat=htlc.amount_msat // SAT,
@@ -145,8 +147,8 @@ class CloseModeler:
             locktime=htlc.cltv_expiry if is_offered else 0,
             is_claimed=not (is_open and is_offered and self._is_settled),
             is_late=is_open and not is_offered,
-            presigned_per_kw=rate,
-            presigned_fee_sat=htlc_fee_sat(ch.form, rate or 0, is_offered),
+            presigned_per_kw=feerate_per_kw,
+            presigned_fee_sat=htlc_fee_sat(ch.form, feerate_per_kw or 0, is_offered),
         )
 
     def _unclaimed(self, record: ChannelRecord, *, is_ours: bool) -> Iterator[ForecastHtlc]:
@@ -159,13 +161,13 @@ class CloseModeler:
                 yield from filter(None, [due])
             elif claim.deadline_height is not None:
                 is_presigned = claim.pays is not None and not ch.form.needs_fee_input
-                rate = ch.funded.local_commit.feerate_per_kw if is_presigned else None
+                feerate_per_kw = ch.funded.local_commit.feerate_per_kw if is_presigned else None
                 yield ForecastHtlc(
                     payment=claim.outpoint,
                     sat=claim.sat,
                     deadline_height=claim.deadline_height,
-                    presigned_per_kw=rate,
-                    presigned_fee_sat=htlc_fee_sat(ch.form, rate or 0, False),
+                    presigned_per_kw=feerate_per_kw,
+                    presigned_fee_sat=htlc_fee_sat(ch.form, feerate_per_kw or 0, False),
                 )
         if ch.spent.kind in {"local", "remote", "remote_next"}:
             undecided = (

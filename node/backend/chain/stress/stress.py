@@ -148,7 +148,7 @@ class StressTester:
         self, height: int, feerate_per_kw: int | None = None, peer: NodeId | None = None
     ) -> StressTestResult:
         """All channels close, or one peer's beside those that are closing already. Raises Refused."""
-        rate = feerate_per_kw or self.feerate_per_kw
+        rate_per_kw = feerate_per_kw or self.feerate_per_kw
         async with self._one:
             coins = await self._coins()
             closing, staying = list[ChannelRecord](), list[Channel]()
@@ -167,16 +167,16 @@ class StressTester:
                 full_reserve_sat=self._reserve.wanted_sat(),
             )
             ties = {key: self._paired_htlc(key) for each in closing for key in _keys(each.channel)}
-            outcome = partial(_outcome, closing, ties.get, wallet, height, rate)
+            outcome = partial(_outcome, closing, ties.get, wallet, height, rate_per_kw)
             result = StressTestResult(
-                feerate_per_kw=rate,
+                feerate_per_kw=rate_per_kw,
                 height=height,
                 channels=[each.channel for each in closing],
-                wallet_sat=payable_sat((each.utxo for each in coins), rate),
+                wallet_sat=payable_sat((each.utxo for each in coins), rate_per_kw),
                 peers_close=await outcome(we_close=False),
                 we_close=await outcome(we_close=True),
             )
-        if peer is None and rate == self.feerate_per_kw:
+        if peer is None and rate_per_kw == self.feerate_per_kw:
             self.last = result
         return result
 
@@ -217,7 +217,7 @@ async def _outcome(
     paired_htlc: PairedHtlcLookup,
     wallet: ForecastWallet,
     height: int,
-    rate: int,
+    feerate_per_kw: int,
     *,
     we_close: bool,
 ) -> ScenarioForecast:
@@ -227,7 +227,7 @@ async def _outcome(
         each = [
             closes.of(record) async for part in in_batches(records, CHANNELS_PER_YIELD) for record in part
         ]
-        found.append(await _finished(forecast(each, wallet, height, rate)))
+        found.append(await _finished(forecast(each, wallet, height, feerate_per_kw)))
         if not closes.has_open_outcome:
             break
     worst = max(found, key=lambda each: (each.lost_sat, each.deposit_sat))

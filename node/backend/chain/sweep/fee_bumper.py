@@ -91,15 +91,19 @@ class FeeBumper:
         tx = await signed_by_us([sweepable], unsigned([sweepable], (pays,)))  # bolt5.htlc_txs.agreed_fee
         await self._sweeps.place([claim], tx, (claim.sat - pays.sat) * 1_000 // weight(tx))
 
-    async def sweep_together(self, batch: Sequence[SweepableOutput], height: int, feerate: int) -> None:
+    async def sweep_together(
+        self, batch: Sequence[SweepableOutput], height: int, feerate_per_kw: int
+    ) -> None:
         """Sweep outputs that only we can spend in one batch, unless the pending sweep will do.
 
         Raises Refused.
         """
-        wanted = max(feerate, *(self._sweeps.min_feerate(sweepable.record) for sweepable in batch))
+        wanted = max(
+            feerate_per_kw, *(self._sweeps.requested_per_kw(sweepable.record) for sweepable in batch)
+        )
         worth = []
         for sweepable in batch:
-            if self._sweeps.min_feerate(sweepable.record) or affords(
+            if self._sweeps.requested_per_kw(sweepable.record) or affords(
                 sweepable.claim, sweep_weight([sweepable.claim]), wanted
             ):
                 worth.append(sweepable)
@@ -115,20 +119,20 @@ class FeeBumper:
             await self._sweep(worth, offer.feerate_per_kw, height)
             self._sweeps.replaced(offer.replaces)
 
-    async def _sweep(self, batch: Sequence[SweepableOutput], feerate: int, height: int) -> None:
+    async def _sweep(self, batch: Sequence[SweepableOutput], feerate_per_kw: int, height: int) -> None:
         claims = [sweepable.claim for sweepable in batch]
         script = await self._wallet.script_for(claims[0].outpoint, can_wait=claims[0].deadline_height is None)
         whole_sat, size = sum(claim.sat for claim in claims), sweep_weight(claims)
-        paid_sat = max(whole_sat - fee_sat(feerate, size), script_dust_sat(script))
+        paid_sat = max(whole_sat - fee_sat(feerate_per_kw, size), script_dust_sat(script))
         # The fee that the dust limit leaves may be below the minimum relay fee.
-        if whole_sat - paid_sat < max(1, fee_sat(min(feerate, MIN_FEERATE_PER_KW), size)):
+        if whole_sat - paid_sat < max(1, fee_sat(min(feerate_per_kw, MIN_FEERATE_PER_KW), size)):
             for sweepable in batch:
-                self._sweeps.note_delay_reason(sweepable.claim, DelayReason.TOO_EXPENSIVE, feerate)
+                self._sweeps.note_delay_reason(sweepable.claim, DelayReason.TOO_EXPENSIVE, feerate_per_kw)
             return
-        is_requested = any(self._sweeps.min_feerate(sweepable.record) for sweepable in batch)
+        is_requested = any(self._sweeps.requested_per_kw(sweepable.record) for sweepable in batch)
         caps.check_sweep(claims, whole_sat - paid_sat, height, is_requested=is_requested)
         tx = await signed_by_us(batch, unsigned(batch, (TxOut(paid_sat, script),)))
-        await self._sweeps.place(claims, tx, min(feerate, (whole_sat - paid_sat) * 1_000 // size))
+        await self._sweeps.place(claims, tx, min(feerate_per_kw, (whole_sat - paid_sat) * 1_000 // size))
 
 
 def contested_groups(contested: Sequence[SweepableOutput]) -> list[list[SweepableOutput]]:
@@ -174,7 +178,7 @@ def target(
     wanted = sweeps.paced(
         claim.outpoint, feerate_per_kw(claim, size, height, estimates) or 0, height, estimates
     )
-    wanted = max(wanted, min(sweeps.min_feerate(sweepable.record), hard_limit_per_kw(claim.sat, size)))
+    wanted = max(wanted, min(sweeps.requested_per_kw(sweepable.record), hard_limit_per_kw(claim.sat, size)))
     if not wanted:
         sweeps.note_delay_reason(sweepable.claim, DelayReason.TOO_EXPENSIVE, estimates[min(estimates)])
     return wanted or None

@@ -286,7 +286,7 @@ class PlannerInputBuilder:
 
     def _with_history(self, request: R, record: ChannelRecord) -> R:
         last_per_kw, is_passed_over = self._sweeps.last(request.outpoint, self._demand.height)
-        requested_per_kw = self._sweeps.min_feerate(record)
+        requested_per_kw = self._sweeps.requested_per_kw(record)
         return replace(
             request, requested_per_kw=requested_per_kw, last_per_kw=last_per_kw, is_passed_over=is_passed_over
         )

@@ -147,9 +147,9 @@ class SharedAnchorLookup:
         rival, tx = await self._rival(spender_txid), await self._client.raw_transaction(spender_txid)
         children = await self._children(spender_txid, tx) if tx else []
         entries = [await self._mempool.entry(child) for child in children[:MAX_CHILDREN]]
-        rates = (entry.package_per_kw for entry in entries if entry)
+        feerates_per_kw = (entry.package_per_kw for entry in entries if entry)
         return SharedAnchorState(
             is_in_mempool=False,
-            rival=replace(rival, feerate_per_kw=max(rival.feerate_per_kw, *rates, 0)),
+            rival=replace(rival, feerate_per_kw=max(rival.feerate_per_kw, *feerates_per_kw, 0)),
             is_other_commitment=self._client.is_trusted and tx is not None and not is_known,
         )

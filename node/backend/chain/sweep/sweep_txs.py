@@ -58,7 +58,7 @@ class SweepTxTracker:
         self._offered: dict[
             Outpoint, tuple[int, int]
         ] = {}  # the last feerate, accepted or not, and its height
-        self._min_feerates: dict[bytes, int] = {}  # by channel: the operator's minimum feerate
+        self._requested_per_kw: dict[bytes, int] = {}  # by channel: the operator's minimum feerate
         self.start_height = 0  # of this process, which does not know how long earlier sweeps have waited
         self.tip_height = 0  # bitcoind's, which may be ahead of the block that we are processing
         self.has_evicted = False  # a replacement took descendants with it, which have to be rebuilt
@@ -72,12 +72,12 @@ class SweepTxTracker:
         known = self._pending_sweeps.get(outpoint)
         return known is not None and known.txid == spender
 
-    def set_min_feerate(self, record: ChannelRecord, feerate_per_kw: int) -> None:
+    def request_feerate(self, record: ChannelRecord, feerate_per_kw: int) -> None:
         """Set the operator's minimum feerate for this channel's sweeps, until the next restart."""
-        self._min_feerates[record.channel.channel_id] = feerate_per_kw
+        self._requested_per_kw[record.channel.channel_id] = feerate_per_kw
 
-    def min_feerate(self, record: ChannelRecord) -> int:
-        return self._min_feerates.get(record.channel.channel_id, 0)
+    def requested_per_kw(self, record: ChannelRecord) -> int:
+        return self._requested_per_kw.get(record.channel.channel_id, 0)
 
     def keep(self, outpoints: Collection[Outpoint]) -> None:
         """Forget all outputs but these: a block has spent them, or a reorg has removed them."""
@@ -212,7 +212,7 @@ class SweepTxTracker:
         if not is_rival:
             paid_per_kw = self._pending_sweeps[outpoint].feerate_per_kw
             is_below_minimum = paid_per_kw + INCREMENT_PER_KW <= min(
-                wanted, self.min_feerate(sweepable.record)
+                wanted, self.requested_per_kw(sweepable.record)
             )
             if not is_below_minimum and not is_worth_bumping(paid_per_kw, wanted):
                 return None
@@ -224,7 +224,7 @@ class SweepTxTracker:
         must = (
             is_rival
             or is_urgent(claim.deadline_height, self.tip_height)
-            or self.min_feerate(sweepable.record)
+            or self.requested_per_kw(sweepable.record)
         )
         if needed > max(wanted, most if must else 0):
             if is_rival:

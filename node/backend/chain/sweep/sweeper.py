@@ -165,7 +165,7 @@ class Sweeper:
         Raises Refused if a round can raise nothing. The minimum stays even then, for a deposit or a later sweep.
         """
         manual = ManualBump(self._sweeps, record, self._claims(record), self._height, feerate_per_kw)
-        self._sweeps.set_min_feerate(record, feerate_per_kw)
+        self._sweeps.request_feerate(record, feerate_per_kw)
         self.look()
         assert self._rounds is not None, "it has just been started"
         is_done, _ = await asyncio.wait({self._rounds}, timeout=BUMP_ANSWER_S)
@@ -182,7 +182,7 @@ class Sweeper:
     def pending(self, record: ChannelRecord) -> list[PendingSweep]:
         """As `overview`, with our anchor while the commitment is unconfirmed."""
         anchor = unconfirmed_commitment(record).anchor if has_unconfirmed_commitment(record.channel) else None
-        requested_per_kw = self._sweeps.min_feerate(record) or None
+        requested_per_kw = self._sweeps.requested_per_kw(record) or None
         return [
             {**self._shown(claim), "from_height": claim.from_height, "bumped_per_kw": requested_per_kw}
             for claim in (*self._claims(record), *filter(None, [anchor]))
@@ -374,7 +374,7 @@ class Sweeper:
             return
         # the swept funds may be the only way to pay an HTLC transaction's fee
         is_needed = self._bumps.is_htlc_short and (read.timed or any(each.stakes for each in read.bumpable))
-        feerate = (
+        feerate_per_kw = (
             min(estimates[TARGETS[0]], MAX_FEERATE_PER_KW)
             if is_needed
             else no_deadline_feerate_per_kw(estimates)
@@ -382,13 +382,15 @@ class Sweeper:
         for batch in batches(
             await self._sweeps.refresh([each for each in read.due if _is_uncontested(each[1])])
         ):
-            error = await self._tried(batch[0].claim, self._fee_bumper.sweep_together(batch, height, feerate))
+            error = await self._tried(
+                batch[0].claim, self._fee_bumper.sweep_together(batch, height, feerate_per_kw)
+            )
             if isinstance(error, ChainUnavailable):
                 raise error
             if error is not None and len(batch) > 1 and batch[0].spender is None:
                 for sweepable in batch:  # one bad output must not block the others
                     await self._tried(
-                        sweepable.claim, self._fee_bumper.sweep_together([sweepable], height, feerate)
+                        sweepable.claim, self._fee_bumper.sweep_together([sweepable], height, feerate_per_kw)
                     )
 
     def _demand(

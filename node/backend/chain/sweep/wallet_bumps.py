@@ -135,7 +135,7 @@ class WalletFeeBumper:
         curve = cpfp_feerate_per_kw(
             stake.sat, stake.deadline_height, CLOSE_WEIGHT, demand.height, demand.estimates
         )
-        rate = paced(curve, demand.estimates[TARGETS[0]], 0, is_next_block=False)
+        feerate_per_kw = paced(curve, demand.estimates[TARGETS[0]], 0, is_next_block=False)
         script = partial(self._health.script_for, outpoint, can_wait=True)
         in_use = self.in_use
         conflicts = {  # with a commitment or a fee bump
@@ -147,7 +147,9 @@ class WalletFeeBumper:
             if txid in conflicts or await self._sweeps.entry(txid) is not None:
                 continue
             try:
-                await self._evicted.readmit(txid, script, rate, stake.sat * FUNDING_BUDGET_PERCENT // 100)
+                await self._evicted.readmit(
+                    txid, script, feerate_per_kw, stake.sat * FUNDING_BUDGET_PERCENT // 100
+                )
             except Refused as error:
                 log.warning("not_pushed", txid=txid[::-1].hex(), error=str(error))
             if await self._sweeps.entry(txid) is not None:
@@ -181,7 +183,7 @@ class WalletFeeBumper:
             return
         if await self._sweeps.entry(funding.txid) is not None:
             return
-        request, requested_per_kw = commitment_of(stuck), self._sweeps.min_feerate(stuck.record)
+        request, requested_per_kw = commitment_of(stuck), self._sweeps.requested_per_kw(stuck.record)
         market = cpfp_estimate_per_kw(stuck.deadline_height, demand.height, demand.estimates)
         cap_sat = max(
             caps.commitment_cap_sat(request, demand.estimates[TARGETS[0]], demand.height),

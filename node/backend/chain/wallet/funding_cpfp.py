@@ -111,11 +111,13 @@ class FundingCpfp:
         budget_sat = sum(each.sat for each in at_stake) * FUNDING_BUDGET_PERCENT // 100
         most_sat = min(budget_sat - package.bumps_sat, coin.sat - DUST_P2WPKH_SAT)
         weight = coin.ancestor_weight + BARE_WEIGHT + coin.weight + CHANGE_WEIGHT
-        rate = min(wanted, (coin.ancestor_fee_sat + most_sat) * 1_000 // weight)
-        if _improves(package, rate):
-            child, fee_sat = await self._manual.send_child(coin.outpoint, rate, most_sat)
-            log.info("funding_bumped", child=child[::-1].hex(), fee_sat=fee_sat, feerate_per_kw=rate)
-        if rate < wanted:
+        feerate_per_kw = min(wanted, (coin.ancestor_fee_sat + most_sat) * 1_000 // weight)
+        if _improves(package, feerate_per_kw):
+            child, fee_sat = await self._manual.send_child(coin.outpoint, feerate_per_kw, most_sat)
+            log.info(
+                "funding_bumped", child=child[::-1].hex(), fee_sat=fee_sat, feerate_per_kw=feerate_per_kw
+            )
+        if feerate_per_kw < wanted:
             raise Refused(f"{wanted} sat/kw cost more than its change, or its budget of {budget_sat} sat")
 
     async def _package(self, funding: bytes) -> _FundingPackage:

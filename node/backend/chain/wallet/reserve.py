@@ -104,9 +104,9 @@ class AnchorReserve:
     async def _unusable_sat(self, coins: Sequence[WalletCoin]) -> int:
         dust = await self._wallet.dust_coins(MIN_FEERATE_PER_KW)
         counted = [each for each in coins if each.is_trusted and each.outpoint not in dust]
-        rate = await self._feerate_per_kw()
+        feerate_per_kw = await self._feerate_per_kw()
         utxos = await MempoolCache(self._client).listed(counted)
-        return sum(each.output.sat for each in counted) - payable_sat(utxos, rate)
+        return sum(each.output.sat for each in counted) - payable_sat(utxos, feerate_per_kw)
 
     @asynccontextmanager
     async def promise(

@@ -124,7 +124,7 @@ async def test_blocks_that_come_together_are_followed_by_one_look_at_the_fees(ch
 async def test_the_estimates_are_known_before_the_first_peer_or_command(chain, tmp_path, monkeypatch):
     monkeypatch.setitem(chain.chain.fee_estimates, 6, 4 * 120_000)
     bench = await Bench(tmp_path / "node", chain).start()
-    assert bench.backend.chain.commitment_feerate(anchors=False) == 120_000
+    assert bench.backend.chain.commitment_feerate_per_kw(anchors=False) == 120_000
     assert bench.backend.channels.policy.max_feerate_per_kw == 1_200_000
     await bench.drop()
 
