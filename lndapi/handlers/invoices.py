@@ -11,7 +11,7 @@ from lndapi.events import ClientSubscription
 from lndapi.features import feature_map
 from lndapi.handlers import request_fields, spending
 from lndapi.handlers.invoice_views import fallback, invoice_state, shown_invoice
-from lndapi.handlers.paging import MAX_INDEX, MAX_LISTED, TimeRange, listed
+from lndapi.handlers.paging import MAX_INDEX, MAX_LISTED, SecondsRange, listed
 from lndapi.handlers.request_fields import decoded
 from lndapi.node import SAT, HandlerContext, now_s
 from lndapi.protos import invoices_pb2
@@ -248,7 +248,7 @@ async def _with_preimages(node: HandlerContext, views: list[InvoiceInfo]) -> lis
 )
 async def list_invoices(node: HandlerContext, request: ln.ListInvoiceRequest) -> ln.ListInvoiceResponse:
     """By `add_index`; `pending_only` has those that may still be paid, and those that are held."""
-    span = TimeRange.of(request.creation_date_start, request.creation_date_end)
+    span = SecondsRange.of(request.creation_date_start, request.creation_date_end)
 
     def shown(view: InvoiceInfo) -> ln.Invoice | None:
         is_wanted = not request.pending_only or invoice_state(view) in PENDING

@@ -15,14 +15,14 @@ T = TypeVar("T")
 Entry = TypeVar("Entry")
 
 
-class TimeRange(NamedTuple):
+class SecondsRange(NamedTuple):
     """Whole seconds, both included; 0: no limit."""
 
     since_s: int
     until_s: int
 
     @classmethod
-    def of(cls, since_s: int, until_s: int) -> "TimeRange":
+    def of(cls, since_s: int, until_s: int) -> "SecondsRange":
         """Raises LndError."""
         if since_s >= until_s > 0:
             raise request_error(f"start date({since_s}) must be before end date({until_s})")
@@ -38,7 +38,7 @@ class TimeRange(NamedTuple):
         return min((self.until_s + 1) * US, MAX_INDEX) if self.until_s else MAX_INDEX
 
 
-ALWAYS = TimeRange(0, 0)
+ALWAYS = SecondsRange(0, 0)
 
 
 async def listed(
@@ -49,7 +49,7 @@ async def listed(
     shown: Callable[[Entry], T | None],
     *,
     newest: bool,
-    span: TimeRange = ALWAYS,
+    span: SecondsRange = ALWAYS,
 ) -> list[T]:
     """At most `count` whose `key` is above `index`, or the newest ones below it. `shown` leaves one out with None."""
     most, found, index = min(count or DEFAULT_LISTED, MAX_ANSWER), list[T](), min(index, MAX_INDEX)

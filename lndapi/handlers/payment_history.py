@@ -6,7 +6,7 @@ from lndapi.calls import serve
 from lndapi.errors import LndError, request_error
 from lndapi.handlers import request_fields
 from lndapi.handlers.attempts import shown_payment, status
-from lndapi.handlers.paging import TimeRange, listed
+from lndapi.handlers.paging import SecondsRange, listed
 from lndapi.handlers.payments import DUPLICATES, UNKNOWN_PAYMENT
 from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
@@ -21,7 +21,7 @@ from node.schema.payments import PaymentDetails
 )
 async def list_payments(node: HandlerContext, request: ln.ListPaymentsRequest) -> ln.ListPaymentsResponse:
     """In the order in which they began; `include_incomplete` has those too that are in flight or failed."""
-    span = TimeRange.of(request.creation_date_start, request.creation_date_end)
+    span = SecondsRange.of(request.creation_date_start, request.creation_date_end)
 
     def shown(view: PaymentDetails) -> ln.Payment | None:
         if not (request.include_incomplete or status(view) == "settled"):

@@ -23,7 +23,7 @@ from node.runtime.private_files import write_private
 BLOCKS, STATE = "blocks.jsonl", "state.json"
 
 
-class _LogEntry(Struct, frozen=True, omit_defaults=True):
+class _BlockLogEntry(Struct, frozen=True, omit_defaults=True):
     block: bytes = b""
     tip: bytes = b""
 
@@ -96,9 +96,9 @@ class ChainStorage:
         match event:
             case BlockAdded(block) if block.hash not in self._logged:
                 self._logged.add(block.hash)
-                entry = _LogEntry(block=block.raw)
+                entry = _BlockLogEntry(block=block.raw)
             case TipChanged(block):
-                entry = _LogEntry(tip=block.hash)
+                entry = _BlockLogEntry(tip=block.hash)
             case _:
                 return
         self._log.write(msgspec.json.encode(entry) + b"\n")
@@ -143,7 +143,7 @@ class ChainStorage:
         whole = data[: data.rfind(b"\n") + 1]  # a kill may have cut the last line
         with path.open("r+b") as file:
             file.truncate(len(whole))
-        entries = msgspec.json.Decoder(_LogEntry).decode_lines(whole)
+        entries = msgspec.json.Decoder(_BlockLogEntry).decode_lines(whole)
         blocks = {hash256(entry.block[:HEADER_SIZE]): entry.block for entry in entries if entry.block}
         self._logged = set(blocks)
         cursor = next((entry.tip for entry in reversed(entries) if entry.tip), chain.tip.hash)

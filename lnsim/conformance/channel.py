@@ -17,7 +17,7 @@ from lnsim.conformance.commitment import (
     StaticChannelParams,
     signature_error,
 )
-from lnsim.conformance.fundings import Funding, FundingChecker, FundingMessage
+from lnsim.conformance.fundings import FundingChecker, FundingMessage, ObservedFunding
 from lnsim.conformance.violation import PEER, US, require
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
@@ -233,7 +233,7 @@ class ChannelChecker:
         for funding in self.fundings.live(by):
             self._check_reserve(by, funding, self._balances(self._next(by), by, funding)[by])
 
-    def _check_reserve(self, side: int, funding: Funding, left_msat: int) -> None:
+    def _check_reserve(self, side: int, funding: ObservedFunding, left_msat: int) -> None:
         other = funding.params.accepter if side == self._opener else funding.params.opener
         require(left_msat >= other.reserve_sat * 1_000, f"{left_msat} msat are left, less than its reserve")
 
@@ -348,7 +348,7 @@ class ChannelChecker:
     def _check(
         self,
         by: int,
-        funding: Funding,
+        funding: ObservedFunding,
         covered: SignedUpdateCounts,
         number: int,
         signature: bytes,
@@ -387,7 +387,7 @@ class ChannelChecker:
             if htlc.added < said[htlc.by] and not is_gone:
                 yield htlc
 
-    def _balances(self, covered: SignedUpdateCounts, by: int, funding: Funding) -> list[int]:
+    def _balances(self, covered: SignedUpdateCounts, by: int, funding: ObservedFunding) -> list[int]:
         """Our balance and the peer's, in a commitment that this side signs."""
         said = (covered.own, covered.others) if by == US else (covered.others, covered.own)
         found = [msat + 1_000 * sat for msat, sat in zip(self._base_msat, funding.added_sat, strict=True)]

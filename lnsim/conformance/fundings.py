@@ -33,7 +33,7 @@ FundingMessage = (
 )
 
 
-class Funding(Struct, frozen=True):
+class ObservedFunding(Struct, frozen=True):
     """A funding output. `added_sat`: what each side has put in by all interactive transactions up to it."""
 
     params: StaticChannelParams
@@ -63,8 +63,8 @@ class Attempt(Struct, eq=False):
     keys: tuple[bytes, bytes]
     replaces: tuple["Attempt", ...]
     is_splice: bool
-    parent: Funding  # what it spends; for an open, a funding of nothing
-    funding: Funding | None = None  # from the first commitment_signed on
+    parent: ObservedFunding  # what it spends; for an open, a funding of nothing
+    funding: ObservedFunding | None = None  # from the first commitment_signed on
     is_connected: bool = True  # the connection on which it began still lasts
     is_overtaken: bool = False  # a transaction that it replaces has confirmed
     may_commit: set[int] = set()
@@ -86,7 +86,7 @@ class FundingChecker:
 
     def __init__(self, params: StaticChannelParams, opener: int, lower_node_id: int) -> None:
         """The `params` of a dual-funded channel have no funding yet."""
-        self.current = Funding(params)
+        self.current = ObservedFunding(params)
         self._opener = opener
         self._lower_node_id = lower_node_id
         self._proposals: dict[int, Proposal] = {}
@@ -96,10 +96,10 @@ class FundingChecker:
         self._ready: set[int] = set()
         self._locked: dict[int, bytes] = {}  # the last splice_locked of each side
         # what a side may go on signing for until it has heard of a lock
-        self._superseded: dict[int, list[Funding]] = {}
+        self._superseded: dict[int, list[ObservedFunding]] = {}
         self._owing_signatures: set[int] = set()  # or a tx_abort
 
-    def live(self, by: int) -> list[Funding]:
+    def live(self, by: int) -> list[ObservedFunding]:
         """The fundings for which this side's updates must be valid: the other can publish what it has signed."""
         if self._is_opening:  # the candidate that has confirmed is not known
             return []
@@ -272,7 +272,7 @@ class FundingChecker:
         attempt.funding = attempt.funding or self._completed(attempt)
         return attempt
 
-    def _completed(self, attempt: Attempt) -> Funding:
+    def _completed(self, attempt: Attempt) -> ObservedFunding:
         """A side that signs must not have had a reason to fail the negotiation."""
         tx, parent, (ours_sat, theirs_sat) = attempt.tx, attempt.parent, attempt.contributions_sat
         shared = sum(each.is_shared for each in tx.inputs)
@@ -296,7 +296,7 @@ class FundingChecker:
             opener=opener,
             accepter=accepter,
         )
-        return Funding(params, (parent.added_sat[US] + ours_sat, parent.added_sat[PEER] + theirs_sat))
+        return ObservedFunding(params, (parent.added_sat[US] + ours_sat, parent.added_sat[PEER] + theirs_sat))
 
     def _sign(self, by: int, message: bolt2.TxSignatures) -> None:
         attempt = self._attempt(message.txid)
@@ -332,7 +332,9 @@ class FundingChecker:
 
     # pending splices
 
-    def check_signs_for(self, by: int, txids: Sequence[bytes | None], *, knows_lock: bool) -> list[Funding]:
+    def check_signs_for(
+        self, by: int, txids: Sequence[bytes | None], *, knows_lock: bool
+    ) -> list[ObservedFunding]:
         """The fundings of a commitment_signed or a batch, in its order. They must be all that the signer has."""
         self._check_retransmitted(by, "commitment_signed")
         if self._is_opening:

@@ -20,7 +20,7 @@ P2WPKH_SIZE, SCHNORR_SIZE = 22, 64
 SIGHASH_ALL = 1
 
 
-class AddedInput(Struct, frozen=True):
+class ObservedInput(Struct, frozen=True):
     by: int
     outpoint: bytes  # as serialized
     sequence: int
@@ -29,7 +29,7 @@ class AddedInput(Struct, frozen=True):
     is_shared: bool = False
 
 
-class AddedOutput(Struct, frozen=True):
+class ObservedOutput(Struct, frozen=True):
     by: int
     sat: int
     script: bytes
@@ -47,8 +47,8 @@ class InteractiveTx:
         self.feerate_per_kw = feerate_per_kw
         self._locktime = locktime
         self._dust_limit_sat = dust_limit_sat
-        self._inputs: dict[int, AddedInput] = {}  # by serial id
-        self._outputs: dict[int, AddedOutput] = {}
+        self._inputs: dict[int, ObservedInput] = {}  # by serial id
+        self._outputs: dict[int, ObservedOutput] = {}
         self._turn = initiator
         self._completes = 0  # consecutive ones
 
@@ -57,11 +57,11 @@ class InteractiveTx:
         return self._completes == 2
 
     @property
-    def inputs(self) -> list[AddedInput]:
+    def inputs(self) -> list[ObservedInput]:
         return [self._inputs[serial_id] for serial_id in sorted(self._inputs)]
 
     @property
-    def outputs(self) -> list[AddedOutput]:
+    def outputs(self) -> list[ObservedOutput]:
         return [self._outputs[serial_id] for serial_id in sorted(self._outputs)]
 
     @property
@@ -94,7 +94,7 @@ class InteractiveTx:
                 require(
                     message.sats >= self._dust_limit_sat, f"an output of {message.sats} sat, which is dust"
                 )
-                self._outputs[message.serial_id] = AddedOutput(by, message.sats, message.script)
+                self._outputs[message.serial_id] = ObservedOutput(by, message.sats, message.script)
             case bolt2.TxRemoveInput() | bolt2.TxRemoveOutput():
                 parts = self._inputs if isinstance(message, bolt2.TxRemoveInput) else self._outputs
                 removed = parts.pop(message.serial_id, None)
@@ -107,13 +107,13 @@ class InteractiveTx:
         require(serial_id % 2 == (by != self.initiator), "a serial_id with the other side's parity")
         require(serial_id not in taken, "a serial_id that is in the transaction")
 
-    def _input(self, by: int, message: bolt2.TxAddInput, shared_sat: int) -> AddedInput:
+    def _input(self, by: int, message: bolt2.TxAddInput, shared_sat: int) -> ObservedInput:
         require(message.sequence <= MAX_SEQUENCE, "an input that does not signal RBF")
         vout = _u32(message.prevtx_vout)
         if message.shared_input_txid is not None:
             require(not message.prevtx, "the shared input with a prevtx")
             outpoint = message.shared_input_txid + vout
-            added = AddedInput(by, outpoint, message.sequence, shared_sat, MULTISIG_WEIGHT, is_shared=True)
+            added = ObservedInput(by, outpoint, message.sequence, shared_sat, MULTISIG_WEIGHT, is_shared=True)
         else:
             try:
                 spent = parse(message.prevtx).outputs[message.prevtx_vout]
@@ -121,7 +121,7 @@ class InteractiveTx:
                 raise BoltViolation("an input whose prevtx has no such output") from None
             require(_is_segwit(spent.script), "an input that is not segwit")
             weight = P2WPKH_WEIGHT if len(spent.script) == P2WPKH_SIZE else KEY_PATH_WEIGHT
-            added = AddedInput(by, txid_of(message.prevtx) + vout, message.sequence, spent.sat, weight)
+            added = ObservedInput(by, txid_of(message.prevtx) + vout, message.sequence, spent.sat, weight)
         require(all(each.outpoint != added.outpoint for each in self.inputs), "an input for the second time")
         return added
 

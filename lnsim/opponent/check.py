@@ -23,7 +23,7 @@ from lnsim.opponent.chances import (
     is_misled,
     package_vbytes,
 )
-from lnsim.opponent.commitments import Commitment, HtlcOutput
+from lnsim.opponent.commitments import Commitment, ContestedHtlc
 from lnsim.opponent.moves import confirmed_commitment, delayed_outputs, open_funding
 from lnsim.opponent.peer import OpponentPeer
 from node.bitcoin.block import ChainTransaction
@@ -44,7 +44,7 @@ RESERVE_VBYTES = 600  # for each HTLC in flight: a close and a claim
 MIN_SWEPT_SAT = 10_000  # smaller outputs may wait for lower fees
 
 
-class Forward(Struct, frozen=True, kw_only=True):
+class ForwardInFlight(Struct, frozen=True, kw_only=True):
     """One that was still in flight when the opponent began."""
 
     preimage: bytes
@@ -73,7 +73,7 @@ class EconomicCheck:
         self,
         chain: WatchedChain,
         peers: Sequence[OpponentPeer],
-        forwards: Sequence[Forward],
+        forwards: Sequence[ForwardInFlight],
         fulfilled_heights: dict[bytes, int],
         down_heights: Collection[int],
         *,
@@ -221,7 +221,7 @@ class EconomicCheck:
 
     # forwards
 
-    def _is_lost(self, forward: Forward) -> bool:
+    def _is_lost(self, forward: ForwardInFlight) -> bool:
         """Whether the node paid the outgoing HTLC, and did not get the incoming one. After a breach it gets all."""
         incoming, outgoing = (self._final_commitment(peer) for peer in (forward.source, forward.target))
         if forward.source.is_revoked(incoming) or forward.target.is_revoked(outgoing):
@@ -244,7 +244,7 @@ class EconomicCheck:
             if c.is_opponents and c.funding == funding and not peer.is_revoked(c)
         )
 
-    def _lost_forward(self, forward: Forward) -> Loss:
+    def _lost_forward(self, forward: ForwardInFlight) -> Loss:
         known_height, expiry_height = self._known_height(forward), forward.incoming_expiry_height
         close_height = expiry_height - CLOSE_BEFORE_EXPIRY_BLOCKS
         incoming = self._chances(forward, forward.source, max(known_height, close_height), self._chain.height)
@@ -274,7 +274,7 @@ class EconomicCheck:
             return Loss(forward.sat, f"{text}: {', and '.join(reasons)}", None)
         return _excused(forward.sat, text, outgoing | incoming)
 
-    def _known_height(self, forward: Forward) -> int:
+    def _known_height(self, forward: ForwardInFlight) -> int:
         """The tip when the node could first know the preimage."""
         chain = self._chain
         heights = [self._fulfilled_heights.get(forward.payment_hash, chain.height)]
@@ -284,7 +284,9 @@ class EconomicCheck:
                 heights.append(chain.first_heights[txid] if was_up else chain.heights.get(txid, chain.height))
         return min(heights)
 
-    def _chances(self, forward: Forward, peer: OpponentPeer, after_height: int, last_height: int) -> Chances:
+    def _chances(
+        self, forward: ForwardInFlight, peer: OpponentPeer, after_height: int, last_height: int
+    ) -> Chances:
         """For the close of this channel, and then for the claim of the forward's HTLC, until that is spent."""
         chain, commitment = self._chain, confirmed_commitment(self._chain, peer)
         closed_height = chain.heights[commitment.txid] if commitment else chain.height + 1
@@ -402,7 +404,7 @@ class EconomicCheck:
         return spender is None or self._chain.heights[spender] >= block.height
 
 
-def _htlc_of(commitment: Commitment, forward: Forward) -> HtlcOutput | None:
+def _htlc_of(commitment: Commitment, forward: ForwardInFlight) -> ContestedHtlc | None:
     return next((htlc for htlc in commitment.htlcs if htlc.payment_hash == forward.payment_hash), None)
 
 

@@ -19,7 +19,7 @@ from node.crypto.hashes import hash160
 SIGNATURE_SIZE = 64
 
 
-class HtlcOutput(Struct, frozen=True, kw_only=True):
+class ContestedHtlc(Struct, frozen=True, kw_only=True):
     payment_hash: bytes
     expiry_height: int
     is_to_node: bool  # offered by the opponent
@@ -36,7 +36,7 @@ class Commitment(Struct, frozen=True, kw_only=True):
     funding: Outpoint
     feerate_per_kw: int
     outputs: tuple[TxOut, ...]
-    htlcs: tuple[HtlcOutput, ...]
+    htlcs: tuple[ContestedHtlc, ...]
     handles: tuple[Spendable, ...]  # what the opponent can spend while it is unconfirmed, its anchor first
     has_node_anchor: bool  # or a shared one
     node_balance_index: int | None
@@ -109,7 +109,7 @@ def _commitment(
     built: CommitmentTransaction,
     number: int,
     feerate_per_kw: int,
-    htlcs: list[HtlcOutput],
+    htlcs: list[ContestedHtlc],
     node_balance_script: bytes,
 ) -> Commitment:
     outputs = parse(built.tx).outputs
@@ -159,7 +159,7 @@ def _htlcs(
     built: CommitmentTransaction,
     selected: tuple[list[Htlc], list[Htlc]],
     point: bytes,
-) -> list[HtlcOutput]:
+) -> list[ContestedHtlc]:
     offered, received = selected
     htlcs, outputs = [], parse(built.tx).outputs
     for presigned in built.htlcs:
@@ -174,7 +174,7 @@ def _htlcs(
             locktime=htlc.cltv_expiry if is_to_node else 0,
         )
         htlcs.append(
-            HtlcOutput(
+            ContestedHtlc(
                 payment_hash=htlc.payment_hash,
                 expiry_height=htlc.cltv_expiry,
                 is_to_node=is_to_node,

@@ -4,7 +4,7 @@ import random
 from collections.abc import Iterator, Sequence
 
 from lnsim.opponent.chain import WatchedChain
-from lnsim.opponent.check import ANCHOR_SAT, Forward
+from lnsim.opponent.check import ANCHOR_SAT, ForwardInFlight
 from lnsim.opponent.moves import confirmed_commitment
 from lnsim.opponent.peer import OpponentPeer
 from lnsim.opponent.plan import (
@@ -95,7 +95,7 @@ def forecast_errors(
     forecast: StressCosts,
     chain: WatchedChain,
     peers: Sequence[OpponentPeer],
-    forwards: Sequence[Forward],
+    forwards: Sequence[ForwardInFlight],
     first_height: int,
 ) -> Iterator[str]:
     """Compare the blocks from `first_height` on with the forecast that was made after the deposit."""
@@ -124,7 +124,7 @@ def forecast_errors(
         yield f"CPFP and HTLC claims cost {paid_sat:,} sat, and the forecast was {forecast_sat:,} sat"
 
 
-def _is_claimed_in_time(chain: WatchedChain, forward: Forward) -> bool:
+def _is_claimed_in_time(chain: WatchedChain, forward: ForwardInFlight) -> bool:
     """Whether the node has spent the incoming or the outgoing HTLC before the incoming one expires."""
     commitments = (confirmed_commitment(chain, peer) for peer in (forward.source, forward.target))
     spenders = (

@@ -5,7 +5,7 @@ from itertools import pairwise
 
 from lnsim.opponent.chain import Broadcast, WatchedChain, short
 from lnsim.opponent.chances import MARGIN
-from lnsim.opponent.check import CLOSE_BEFORE_EXPIRY_BLOCKS, Forward
+from lnsim.opponent.check import CLOSE_BEFORE_EXPIRY_BLOCKS, ForwardInFlight
 from lnsim.opponent.peer import OpponentPeer
 from lnsim.opponent.plan import MAX_BATCH_SIZE
 from node.bitcoin.block import ChainTransaction
@@ -35,7 +35,7 @@ def rivals_paid_twice(chain: WatchedChain) -> Iterator[str]:
 
 
 def evictable_parents(
-    chain: WatchedChain, peers: Sequence[OpponentPeer], forwards: Sequence[Forward]
+    chain: WatchedChain, peers: Sequence[OpponentPeer], forwards: Sequence[ForwardInFlight]
 ) -> Iterator[str]:
     """Urgent fee bumps that fell with another channel's transaction, although confirmed UTXOs could have paid.
 
@@ -94,7 +94,7 @@ def _free_utxos_sat(
                     yield output.sat
 
 
-def needless_releases(chain: WatchedChain, forwards: Sequence[Forward]) -> Iterator[str]:
+def needless_releases(chain: WatchedChain, forwards: Sequence[ForwardInFlight]) -> Iterator[str]:
     """Payments of the node to itself that freed a UTXO, although a package replaced its rival at once without it.
 
     `forwards`: all, if the node has each one's preimage. With several payers the UTXO may be for another close.

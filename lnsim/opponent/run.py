@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from lnsim.chain.mempool import PoolEntry
 from lnsim.opponent.bitcoinds import Bitcoind, Core, Embedded, rpc
 from lnsim.opponent.chain import OPPONENT_ADDRESS, WatchedChain, short
-from lnsim.opponent.check import EconomicCheck, Forward, Loss
+from lnsim.opponent.check import EconomicCheck, ForwardInFlight, Loss
 from lnsim.opponent.forecast import forecast_errors
 from lnsim.opponent.moves import Opponent
 from lnsim.opponent.needless import evictable_parents, needless_releases, rivals_paid_twice
@@ -114,7 +114,7 @@ class _Run:
         self._peers: list[OpponentPeer] = []
         self._preimages: dict[bytes, bytes] = {}
         self._opponent = Opponent(self._chain, self._peers, self._preimages, world.random("moves"))
-        self._forwards: list[Forward] = []
+        self._forwards: list[ForwardInFlight] = []
         self._down_heights: set[int] = set()
         self._outage = ExitStack()
         self._outage_end_height = 0
@@ -283,7 +283,7 @@ class _Run:
         for peer in self._peers:
             peer.fall_silent()
 
-    async def _forward(self, planned: ForwardPlan) -> Forward:
+    async def _forward(self, planned: ForwardPlan) -> ForwardInFlight:
         source, target, preimage = (
             self._peers[planned.source],
             self._peers[planned.target],
@@ -306,7 +306,7 @@ class _Run:
             "the forward",
         )
         await self._settle()
-        return Forward(
+        return ForwardInFlight(
             preimage=preimage,
             source=source,
             target=target,

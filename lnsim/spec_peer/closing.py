@@ -25,7 +25,7 @@ OP_RETURN_SCRIPT = b"\x6a\x06" + bytes(6)
 FEE_FACTOR = 3  # by which its range or its counteroffer differs
 
 
-class Closing:
+class CloseNegotiator:
     """Every method that takes a message of the node raises BoltViolation."""
 
     def __init__(

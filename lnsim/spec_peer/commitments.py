@@ -31,7 +31,7 @@ Update = bolt2.UpdateAddHtlc | bolt2.UpdateFee | Removal
 Pair = tuple[int, int]  # the node's value and the peer's
 
 
-class Funding(Struct, frozen=True, kw_only=True):
+class SpecFunding(Struct, frozen=True, kw_only=True):
     txid: bytes
     index: int
     secret: bytes  # of the peer's funding key
@@ -48,7 +48,7 @@ class Funding(Struct, frozen=True, kw_only=True):
         return self.node_key, public_key(self.secret)
 
 
-class Commitment(Struct, frozen=True):
+class SpecCommitment(Struct, frozen=True):
     number: int
     counts: Pair  # of each side's updates
 
@@ -60,7 +60,7 @@ class View(Struct, frozen=True):
     changes_msat: Pair
     feerate_per_kw: int
 
-    def balance_msat(self, side: int, funding: Funding) -> int:
+    def balance_msat(self, side: int, funding: SpecFunding) -> int:
         return funding.balances_msat[side] + self.changes_msat[side]
 
     def outputs(self, holder: int) -> list[HtlcOutput]:
@@ -74,7 +74,7 @@ class Commitments:
     """Every method that takes a message of the node raises BoltViolation."""
 
     def __init__(
-        self, keys: ChannelKeys, parties: tuple[Party, Party], form: CommitmentFormat, funding: Funding
+        self, keys: ChannelKeys, parties: tuple[Party, Party], form: CommitmentFormat, funding: SpecFunding
     ) -> None:
         self.keys, self.parties, self.form = keys, parties, form
         self.opener = NODE if isinstance(parties[NODE], bolt2.OpenChannel) else PEER
@@ -83,8 +83,8 @@ class Commitments:
         self.channel_id = ChannelId((int.from_bytes(funding.txid, "big") ^ funding.index).to_bytes(32, "big"))
         self.fundings = [funding]  # the current one, and the splices that the peer has signed
         self.updates: tuple[list[Update], list[Update]] = ([], [])
-        self.unrevoked = [Commitment(0, (0, 0))] * 2  # by holder; of the node, the oldest
-        self.unacknowledged: Commitment | None = None  # of the node: its revoke_and_ack is awaited
+        self.unrevoked = [SpecCommitment(0, (0, 0))] * 2  # by holder; of the node, the oldest
+        self.unacknowledged: SpecCommitment | None = None  # of the node: its revoke_and_ack is awaited
         self.node_points = {0: parties[NODE].first_per_commitment_point}
         self.node_secret = bytes(32)
         self._first_feerate_per_kw = offer.feerate_per_kw
@@ -193,7 +193,7 @@ class Commitments:
 
     # signatures
 
-    def params(self, funding: Funding, holder: int) -> CommitmentParams:
+    def params(self, funding: SpecFunding, holder: int) -> CommitmentParams:
         other = 1 - holder
         return CommitmentParams(
             form=self.form,
@@ -214,7 +214,7 @@ class Commitments:
         seed = self.keys.commitment_seed
         return self.node_points[number] if holder == NODE else per_commitment_point(seed, number)
 
-    def build(self, funding: Funding, holder: int, commitment: Commitment) -> CommitmentTransaction:
+    def build(self, funding: SpecFunding, holder: int, commitment: SpecCommitment) -> CommitmentTransaction:
         own, other, view = self.parties[holder], self.parties[1 - holder], self.view(commitment.counts)
         points = commitment_points(
             self.point(holder, commitment.number),
@@ -233,7 +233,7 @@ class Commitments:
             view.outputs(holder),
         )
 
-    def signature(self, funding: Funding, commitment: Commitment) -> bolt2.CommitmentSigned:
+    def signature(self, funding: SpecFunding, commitment: SpecCommitment) -> bolt2.CommitmentSigned:
         tx = self.build(funding, NODE, commitment)
         htlc_secret = derive_secret(self.keys.htlc_base_secret, self.node_points[commitment.number])
         htlc_signatures = sign_all(htlc_secret, (htlc.sighash for htlc in tx.htlcs))
@@ -241,7 +241,9 @@ class Commitments:
             self.channel_id, sign(funding.secret, tx.sighash), htlc_signatures, funding.txid
         )
 
-    def verify(self, funding: Funding, commitment: Commitment, message: bolt2.CommitmentSigned) -> None:
+    def verify(
+        self, funding: SpecFunding, commitment: SpecCommitment, message: bolt2.CommitmentSigned
+    ) -> None:
         """A valid signature shows that the node has the same balances, HTLCs and feerate."""
         tx = self.build(funding, PEER, commitment)
         htlc_key = derive_public_key(self.parties[NODE].htlc_basepoint, self.point(PEER, commitment.number))
@@ -256,11 +258,11 @@ class Commitments:
         )
 
     def sign(self) -> list[bolt2.ChannelMessage]:
-        self.unacknowledged = Commitment(self.unrevoked[NODE].number + 1, self._counts_to_sign)
+        self.unacknowledged = SpecCommitment(self.unrevoked[NODE].number + 1, self._counts_to_sign)
         self._has_revoked_last = False
         return self._batch(self.unacknowledged)
 
-    def _batch(self, commitment: Commitment) -> list[bolt2.ChannelMessage]:
+    def _batch(self, commitment: SpecCommitment) -> list[bolt2.ChannelMessage]:
         """bolt2.commitment_signed.our_batch sets no order, so the current funding comes last."""
         start = bolt2.StartBatch(self.channel_id, len(self.fundings), bolt2.CommitmentSigned.number)
         signatures = [self.signature(funding, commitment) for funding in reversed(self.fundings)]
@@ -269,7 +271,7 @@ class Commitments:
     def receive_signatures(self, messages: list[bolt2.CommitmentSigned]) -> bolt2.RevokeAndAck:
         by_txid = {message.funding_txid: message for message in messages}
         counts = len(self.updates[NODE]), self.unrevoked[NODE].counts[PEER]
-        commitment = Commitment(self.unrevoked[PEER].number + 1, counts)
+        commitment = SpecCommitment(self.unrevoked[PEER].number + 1, counts)
         for funding in self.fundings:  # bolt2.commitment_signed.batch_missing
             require(funding.txid in by_txid, f"no commitment_signed for {funding.txid[::-1].hex()[:8]}")
             self.verify(funding, commitment, by_txid[funding.txid])

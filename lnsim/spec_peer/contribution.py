@@ -16,7 +16,7 @@ MIN_CAPACITY_SHARE = 0.4  # of the first: a channel that is spliced to nothing c
 MAX_SPLICE_IN_SHARE = 0.5
 
 
-class Contribution(Struct, frozen=True):
+class SpecContribution(Struct, frozen=True):
     sat: int = 0
     utxos: tuple[Utxo, ...] = ()
     outputs: tuple[TxOut, ...] = ()
@@ -33,17 +33,17 @@ class Contributor(Struct, frozen=True):
     choices: Choices
     first_capacity_sat: int
 
-    def draw(self, feerate_per_kw: int, node_sat: int | None, least_fee_sat: int) -> Contribution:
+    def draw(self, feerate_per_kw: int, node_sat: int | None, least_fee_sat: int) -> SpecContribution:
         """`node_sat` is the node's contribution, or None if the peer is the initiator."""
         weight = (INITIATOR_WEIGHT if node_sat is None else 0) + P2WPKH_OUTPUT_WEIGHT
         fee_sat = max(least_fee_sat, weight * feerate_per_kw // 1_000)
         is_out = not self.choices.is_plain and self.choices.random.random() < 0.6
         if is_out and (out_sat := self._draw_out_sat(node_sat or 0)) >= fee_sat + MIN_OUTPUT_SAT:
-            return Contribution(-out_sat, outputs=(TxOut(out_sat - fee_sat, self.wallet.script),))
+            return SpecContribution(-out_sat, outputs=(TxOut(out_sat - fee_sat, self.wallet.script),))
         fee_sat = max(least_fee_sat, (weight + INPUT_WEIGHT + P2WPKH_WEIGHT) * feerate_per_kw // 1_000)
         in_sat = int(self.first_capacity_sat * self.choices.random.uniform(0.1, MAX_SPLICE_IN_SHARE))
         utxo = self.wallet.take()
-        return Contribution(in_sat, (utxo,), (TxOut(utxo.sat - in_sat - fee_sat, self.wallet.script),))
+        return SpecContribution(in_sat, (utxo,), (TxOut(utxo.sat - in_sat - fee_sat, self.wallet.script),))
 
     def _draw_out_sat(self, node_sat: int) -> int:
         commitments, rng = self.commitments, self.choices.random

@@ -7,7 +7,7 @@ from msgspec import Struct
 from lnsim.conformance.commitment import funding_script
 from lnsim.conformance.violation import PEER, require
 from lnsim.spec_peer.choices import Choice, Choices
-from lnsim.spec_peer.commitments import NODE, Commitments, Funding, Party
+from lnsim.spec_peer.commitments import NODE, Commitments, Party, SpecFunding
 from lnsim.spec_peer.link import PeerLink
 from lnsim.spec_peer.plan import PeerPlan
 from lnsim.spec_peer.wallet import PeerWallet
@@ -113,7 +113,7 @@ class Opening(Struct, frozen=True):
         self, parties: tuple[Party, Party], offer: bolt2.OpenChannel, funding_txid: bytes, index: int
     ) -> Commitments:
         kept_msat, push_msat = offer.funding_satoshis * 1_000 - offer.push_msat, offer.push_msat
-        funding = Funding(
+        funding = SpecFunding(
             txid=funding_txid,
             index=index,
             secret=self.keys.funding_secret,

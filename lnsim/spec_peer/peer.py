@@ -6,10 +6,10 @@ from collections.abc import Awaitable, Callable
 
 from lnsim.conformance.violation import PEER, require
 from lnsim.spec_peer.choices import Choice
-from lnsim.spec_peer.closing import Closing
+from lnsim.spec_peer.closing import CloseNegotiator
 from lnsim.spec_peer.commitments import NODE, Commitments, Update
 from lnsim.spec_peer.opening import Opening
-from lnsim.spec_peer.splicing import Splicing
+from lnsim.spec_peer.splicing import SpliceNegotiator
 from lnsim.spec_peer.updates import Updates
 from node.wire import bolt2
 
@@ -25,8 +25,8 @@ class SpecPeer:
         plan, link, wallet, choices = opening.plan, opening.link, opening.wallet, opening.choices
         self.commitments = commitments
         self.updates = Updates(commitments, link, wallet, choices, node_id)
-        self.splicing = Splicing(commitments, link, wallet, choices, node_id)
-        self.closing = Closing(commitments, link, wallet, choices, is_simple=plan.has_simple_close)
+        self.splicing = SpliceNegotiator(commitments, link, wallet, choices, node_id)
+        self.closing = CloseNegotiator(commitments, link, wallet, choices, is_simple=plan.has_simple_close)
         self.queued: deque[Callable[[], None]] = deque()  # calls of `updates`, until the peer may send one
         self.may_wait = False  # once more
         self.overdue_at_s: float | None = None  # from when it has kept the node waiting for too long

@@ -82,7 +82,7 @@ def run_plan(plan: PeerPlan) -> PeerOutcome:
             closing(WorldChain(world, FIRST_BLOCKS)) as chain,
             patience(world.loop, MAX_CPU_S),
         ):
-            return await _Run(plan, world, chain, trace).play()
+            return await _SpecPeerRun(plan, world, chain, trace).play()
 
     with memoizing():
         try:
@@ -91,7 +91,7 @@ def run_plan(plan: PeerPlan) -> PeerOutcome:
             return PeerOutcome(plan.seed, (f"the run broke off: {error}",), trace=tuple(trace))
 
 
-class _Run:
+class _SpecPeerRun:
     _peer: SpecPeer
     _operator: NodeOperator
 

@@ -6,8 +6,8 @@ from lnsim.conformance.commitment import funding_script
 from lnsim.conformance.interactive import MAX_SEQUENCE, InteractiveTx
 from lnsim.conformance.violation import PEER, BoltViolation, require
 from lnsim.spec_peer.choices import Choice, Choices
-from lnsim.spec_peer.commitments import NODE, SIDES, Commitments, Funding
-from lnsim.spec_peer.contribution import MIN_OUTPUT_SAT, Contribution, Contributor, reserve_sat
+from lnsim.spec_peer.commitments import NODE, SIDES, Commitments, SpecFunding
+from lnsim.spec_peer.contribution import MIN_OUTPUT_SAT, Contributor, SpecContribution, reserve_sat
 from lnsim.spec_peer.link import PeerLink
 from lnsim.spec_peer.wallet import PeerWallet
 from node.bitcoin.scripts import p2wsh
@@ -22,30 +22,30 @@ Proposal = bolt2.SpliceInit | bolt2.TxInitRbf
 Acceptance = bolt2.SpliceAck | bolt2.TxAckRbf
 
 
-class Attempt(Struct, eq=False, kw_only=True):
+class SpecSpliceAttempt(Struct, eq=False, kw_only=True):
     """One splice transaction, from its proposal on."""
 
     tx: InteractiveTx
     locktime: int
-    contribution: Contribution
+    contribution: SpecContribution
     secret: bytes
     node_key: bytes  # empty until splice_ack
     node_sat: int = 0
     unsent: list[bolt2.TxConstruction] = []
-    funding: Funding | None = None  # from the peer's commitment_signed on
+    funding: SpecFunding | None = None  # from the peer's commitment_signed on
     has_commitment: bool = False  # the node's
     signatures: bolt2.TxSignatures | None = None  # the peer's, once sent
 
 
-class Splicing:
+class SpliceNegotiator:
     """Every method that takes a message of the node raises BoltViolation."""
 
     def __init__(
         self, commitments: Commitments, link: PeerLink, wallet: PeerWallet, choices: Choices, node_id: bytes
     ) -> None:
         self.is_wanted = False  # a splice, or an RBF of the pending one
-        self.attempt: Attempt | None = None
-        self.aborted: Attempt | None = None  # forgotten, although the node may have signed it
+        self.attempt: SpecSpliceAttempt | None = None
+        self.aborted: SpecSpliceAttempt | None = None  # forgotten, although the node may have signed it
         self.stfus: dict[int, bool] = {}  # `initiator`, by sender
         self.locks: dict[int, bytes] = {}  # the txid of the last splice_locked, by sender
         self.locked_count = 0
@@ -53,7 +53,7 @@ class Splicing:
         self._channel_id = commitments.channel_id
         self._contributor = Contributor(commitments, wallet, choices, commitments.fundings[0].sat)
         self._lower_node_id = NODE if node_id < link.node_id else PEER
-        self._signed: dict[bytes, Attempt] = {}  # by txid
+        self._signed: dict[bytes, SpecSpliceAttempt] = {}  # by txid
         self._awaits_echo = False
 
     @property
@@ -61,7 +61,7 @@ class Splicing:
         return bool(self.stfus) or self.attempt is not None or self._awaits_echo
 
     @property
-    def candidates(self) -> list[Funding]:
+    def candidates(self) -> list[SpecFunding]:
         return self._commitments.fundings[1:]
 
     # quiescence
@@ -107,21 +107,21 @@ class Splicing:
         )
 
     @property
-    def _replaced(self) -> Attempt | None:
+    def _replaced(self) -> SpecSpliceAttempt | None:
         return self._signed[self.candidates[-1].txid] if self.candidates else None
 
     def _requires_confirmed(self) -> bool | None:
         return self._choices.takes(Choice.REQUIRE_CONFIRMED_INPUTS) or None
 
     def _begin(
-        self, initiator: int, feerate_per_kw: int, locktime: int, contribution: Contribution
-    ) -> Attempt:
+        self, initiator: int, feerate_per_kw: int, locktime: int, contribution: SpecContribution
+    ) -> SpecSpliceAttempt:
         commitments, replaced = self._commitments, self._replaced
         secret = replaced.secret if replaced else commitments.fundings[0].secret
         if replaced is None and self._choices.takes(Choice.NEW_FUNDING_KEY):
             secret = self._choices.random.randbytes(32)
         dust_limit_sat = min(party.dust_limit_satoshis for party in commitments.parties)
-        self.attempt = Attempt(
+        self.attempt = SpecSpliceAttempt(
             tx=InteractiveTx(initiator, feerate_per_kw, locktime, dust_limit_sat),
             locktime=locktime,
             contribution=contribution,
@@ -137,7 +137,7 @@ class Splicing:
             self._abort()
             return
         rate = message.feerate if isinstance(message, bolt2.TxInitRbf) else message.funding_feerate_perkw
-        contribution = Contribution()
+        contribution = SpecContribution()
         if choices.takes(Choice.CONTRIBUTE):
             contribution = self._contributor.draw(rate, _contribution_sat(message), 0)
         attempt = self._begin(NODE, rate, message.locktime, contribution)
@@ -149,7 +149,7 @@ class Splicing:
             else bolt2.SpliceAck(self._channel_id, sat, key, confirmed)
         )
 
-    def _agree(self, attempt: Attempt, message: Proposal | Acceptance) -> None:
+    def _agree(self, attempt: SpecSpliceAttempt, message: Proposal | Acceptance) -> None:
         """Both contributions are known. Draw the peer's messages, in any order."""
         attempt.node_sat = _contribution_sat(message)
         if isinstance(message, bolt2.SpliceInit | bolt2.SpliceAck):
@@ -183,7 +183,7 @@ class Splicing:
         rng.shuffle(unsent)
         unsent += removals
 
-    def _funding_output(self, attempt: Attempt) -> TxOut:
+    def _funding_output(self, attempt: SpecSpliceAttempt) -> TxOut:
         sat = self._commitments.fundings[0].sat + attempt.node_sat + attempt.contribution.sat
         return TxOut(sat, p2wsh(funding_script(attempt.node_key, public_key(attempt.secret))))
 
@@ -232,7 +232,7 @@ class Splicing:
                 assert isinstance(message, bolt2.TxConstruction), "see is_negotiation"
                 self._construct(attempt, message)
 
-    def _construct(self, attempt: Attempt, received: bolt2.TxConstruction | None) -> None:
+    def _construct(self, attempt: SpecSpliceAttempt, received: bolt2.TxConstruction | None) -> None:
         tx, shared_sat = attempt.tx, self._commitments.fundings[0].sat
         if received is not None:
             tx.hear(NODE, received, shared_sat)
@@ -243,11 +243,11 @@ class Splicing:
         if tx.is_complete:
             self._commit(attempt)
 
-    def _commit(self, attempt: Attempt) -> None:
+    def _commit(self, attempt: SpecSpliceAttempt) -> None:
         commitments, tx, output = self._commitments, attempt.tx, self._funding_output(attempt)
         node_msat, peer_msat = commitments.fundings[0].balances_msat
         least_sat, index = reserve_sat(commitments, output.sat), tx.funding_index(output.script, output.sat)
-        funding = Funding(
+        funding = SpecFunding(
             txid=tx.txid,
             index=index,
             secret=attempt.secret,
@@ -271,7 +271,7 @@ class Splicing:
         attempt.funding = funding
         self._link.send(commitments.signature(funding, commitments.unrevoked[NODE]))
 
-    def _receive_commitment(self, attempt: Attempt, message: bolt2.CommitmentSigned) -> None:
+    def _receive_commitment(self, attempt: SpecSpliceAttempt, message: bolt2.CommitmentSigned) -> None:
         require(attempt.funding is not None, "commitment_signed before both tx_complete")
         assert attempt.funding is not None
         self._commitments.verify(attempt.funding, self._commitments.unrevoked[PEER], message)
@@ -279,7 +279,7 @@ class Splicing:
         if attempt.tx.first_signer(self._lower_node_id) == PEER:
             self._sign(attempt)
 
-    def _sign(self, attempt: Attempt) -> None:
+    def _sign(self, attempt: SpecSpliceAttempt) -> None:
         assert attempt.funding is not None, "the commitments are signed"
         tx, current = attempt.tx, self._commitments.fundings[0]
         inputs = tuple(

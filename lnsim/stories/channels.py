@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping
 from msgspec import Struct, field
 
 from lnsim.peers.foreign.driver import NodeDriver, PeerChannel
-from lnsim.stories.fundings import CloseKind, Funding
+from lnsim.stories.fundings import CloseKind, StoryFunding
 from lnsim.stories.model import SIDES, Side, other
 
 
@@ -63,7 +63,7 @@ class StoryChannel(Struct, eq=False):
             if abs(view.local_msat - expected_msat) > within_msat:
                 yield f"{self}: {side} has {view.local_msat:,} msat, and its payments leave {expected_msat:,}"
 
-    def off_chain(self, funding: Funding) -> Iterator[str]:
+    def off_chain(self, funding: StoryFunding) -> Iterator[str]:
         """Where the nodes, or the steps, differ from the chain."""
         if funding.close is not None:
             if (funding.close == "force" and self.asked_close != "force") or self.asked_close is None:

@@ -62,15 +62,15 @@ class StoryChecks:
         """Allow for the disconnections and errors that these steps cause, until the next ones begin."""
         self.nothing_unexpected()
         kinds = {type(step) for step in steps}
-        is_cut = bool(kinds & {m.Cut, m.Restart})
-        silences_s = [step.for_s for step in steps if isinstance(step, m.Stall)]
+        is_cut = bool(kinds & {m.CutStep, m.RestartStep})
+        silences_s = [step.for_s for step in steps if isinstance(step, m.StallStep)]
         if self._payments.held:
-            silences_s += [step.signing_s for step in steps if isinstance(step, m.Splice)]
+            silences_s += [step.signing_s for step in steps if isinstance(step, m.SpliceStep)]
         # until its close confirms, a channel may be named in an error, at which some nodes hang up
-        is_closing = m.Close in kinds or len(self._channels.live) < len(self._channels.all)
+        is_closing = m.CloseStep in kinds or len(self._channels.live) < len(self._channels.all)
         self._may_hang_up = is_cut or is_closing or max(silences_s, default=0.0) >= QUIESCENCE_S / 2
-        self._may_log_errors = any(isinstance(step, m.Close) and step.force for step in steps)
-        self._has_lost_channel |= m.Close in kinds or (m.Open in kinds and len(steps) > 1)
+        self._may_log_errors = any(isinstance(step, m.CloseStep) and step.force for step in steps)
+        self._has_lost_channel |= m.CloseStep in kinds or (m.OpenStep in kinds and len(steps) > 1)
 
     def nothing_unexpected(self) -> None:
         network = self._network

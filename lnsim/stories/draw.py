@@ -48,32 +48,35 @@ class StepDrawer:
     def steps(self) -> list[Step]:
         chance = self._chance
         first = self._possible(self._open)
-        assert isinstance(first, m.Open)
-        steps: list[Step] = [first, m.Confirm()]
+        assert isinstance(first, m.OpenStep)
+        steps: list[Step] = [first, m.ConfirmStep()]
         if (
             first.push_sat < first.sat // 2 and chance.random() < 0.7
         ):  # else the peer can do little for a while
-            steps.append(m.Pay(by=first.by, amount_msat=1_000 * min(first.sat // 2, 240_000)))
+            steps.append(m.PayStep(by=first.by, amount_msat=1_000 * min(first.sat // 2, 240_000)))
         length = len(steps) + chance.randint(MIN_STEPS, MAX_STEPS)
         while len(steps) < length:
             step = self._possible(self._any)
-            if isinstance(step, m.Open) and sum(isinstance(s, m.Open) for s in steps) == self._max_opens:
+            if (
+                isinstance(step, m.OpenStep)
+                and sum(isinstance(s, m.OpenStep) for s in steps) == self._max_opens
+            ):
                 continue
             together = [step, *self._beside(step)]
-            steps += [m.Confirm()] if self._needs_confirmation(steps, together) else []
+            steps += [m.ConfirmStep()] if self._needs_confirmation(steps, together) else []
             steps += together
-            if isinstance(step, m.Open | m.Splice) and chance.random() < 0.5:
-                steps.append(m.Confirm())
+            if isinstance(step, m.OpenStep | m.SpliceStep) and chance.random() < 0.5:
+                steps.append(m.ConfirmStep())
         if chance.random() < 0.4:  # last, since the final checks pass over a closed channel
-            close = m.Close(by=self._side(), channel=self._channel(), force=chance.random() < 0.3)
+            close = m.CloseStep(by=self._side(), channel=self._channel(), force=chance.random() < 0.3)
             steps += [close, *self._beside(close)]
         return steps
 
     def _needs_confirmation(self, before: list[Step], together: list[Step]) -> bool:
         """Whether a node would have to replace a pending splice, and cannot."""
-        last = next(step for step in reversed(before) if isinstance(step, m.Confirm | m.Splice))
-        splicers = (self._cast.node(step.by) for step in together if isinstance(step, m.Splice))
-        return isinstance(last, m.Splice) and not all(
+        last = next(step for step in reversed(before) if isinstance(step, m.ConfirmStep | m.SpliceStep))
+        splicers = (self._cast.node(step.by) for step in together if isinstance(step, m.SpliceStep))
+        return isinstance(last, m.SpliceStep) and not all(
             IMPLEMENTATIONS[node.implementation].replaces_splices for node in splicers
         )
 
@@ -97,17 +100,21 @@ class StepDrawer:
     def _beside(self, step: Step) -> list[Step]:
         """What happens at the same moment: the peer does likewise, somebody pays, or a fault strikes."""
         chance = self._chance
-        if not isinstance(step, m.Open | m.Pay | m.Splice | m.Close | m.Release | m.Feerate):
+        if not isinstance(
+            step, m.OpenStep | m.PayStep | m.SpliceStep | m.CloseStep | m.ReleaseStep | m.FeerateStep
+        ):
             return []
         beside: list[Step] = []
-        if isinstance(step, m.Pay | m.Splice | m.Close) and chance.random() < 0.25:
+        if isinstance(step, m.PayStep | m.SpliceStep | m.CloseStep) and chance.random() < 0.25:
             beside.append(replace(step, by=m.other(step.by)))
         elif chance.random() < 0.2:
             beside.append(self._pay())
         if chance.random() < 0.3:
             is_cut = chance.random() < 0.6
             beside.append(
-                m.Cut(for_s=chance.choice((0.0, 0.5))) if is_cut else m.Restart(by=self._side(), kill=True)
+                m.CutStep(for_s=chance.choice((0.0, 0.5)))
+                if is_cut
+                else m.RestartStep(by=self._side(), kill=True)
             )
         possible = (second for second in beside if not any(m.rejection_reasons(self._cast, second)))
         return [replace(second, overlap_s=chance.choice(OVERLAPS_S)) for second in possible]
@@ -127,7 +134,7 @@ class StepDrawer:
     def _open(self) -> Step:
         chance = self._chance
         sat = chance.choice((300_000, 1_000_000, 5_000_000))
-        return m.Open(
+        return m.OpenStep(
             by=self._side(),
             sat=sat,
             push_sat=0 if self._is_dual_funded else chance.choice((0, sat // 100, sat // 2, sat // 2)),
@@ -137,47 +144,55 @@ class StepDrawer:
 
     def _pay(self) -> Step:
         if self._chance.random() < 0.3:
-            return m.Pay(by=self._side(), channel=self._channel(), amount_msat="all")
+            return m.PayStep(by=self._side(), channel=self._channel(), amount_msat="all")
         count = self._chance.choice(COUNTS)
-        return m.Pay(by=self._side(), channel=self._channel(), amount_msat=self._amount_msat(), count=count)
+        return m.PayStep(
+            by=self._side(), channel=self._channel(), amount_msat=self._amount_msat(), count=count
+        )
 
     def _hold(self) -> Step:
         count = self._chance.choice((*COUNTS, ALL_SLOTS))
-        return m.Hold(by=self._side(), channel=self._channel(), amount_msat=self._amount_msat(), count=count)
+        return m.HoldStep(
+            by=self._side(), channel=self._channel(), amount_msat=self._amount_msat(), count=count
+        )
 
     def _splice(self) -> Step:
         chance, by, channel = self._chance, self._side(), self._channel()
         kind = chance.choice(("in", "in", "out", "all", "all", "slow"))
         if kind == "all":
-            return m.Splice(by=by, channel=channel, amount_sat="all")
+            return m.SpliceStep(by=by, channel=channel, amount_sat="all")
         amount_sat = chance.choice((20_000, 100_000, 2_000_000))
         if kind == "slow":
-            return m.Splice(by=by, channel=channel, amount_sat=amount_sat, signing_s=SLOW_S)
-        return m.Splice(by=by, channel=channel, amount_sat=amount_sat if kind == "in" else -amount_sat // 4)
+            return m.SpliceStep(by=by, channel=channel, amount_sat=amount_sat, signing_s=SLOW_S)
+        return m.SpliceStep(
+            by=by, channel=channel, amount_sat=amount_sat if kind == "in" else -amount_sat // 4
+        )
 
     def _of_the_chain(self) -> Step:
         chance = self._chance
         steps: list[Step] = [
-            m.Mine(blocks=chance.choice((1, 1, 2, 6))),
-            m.Reorg(depth=chance.randint(1, m.MAX_REORG), empty=chance.random() < 0.5),
-            m.Feerate(per_kw=chance.choice((1_000, 2_000, 5_000, 10_000))),
+            m.MineStep(blocks=chance.choice((1, 1, 2, 6))),
+            m.ReorgStep(depth=chance.randint(1, m.MAX_REORG), empty=chance.random() < 0.5),
+            m.FeerateStep(per_kw=chance.choice((1_000, 2_000, 5_000, 10_000))),
         ]
         return chance.choices(steps, (2, 1, 2))[0]
 
     def _fault(self) -> Step:
         chance = self._chance
         steps: list[Step] = [
-            m.Cut(),
-            m.Restart(by=self._side(), kill=chance.random() < 0.5, blocks=chance.choice((0, 0, 3, 10, 150))),
-            m.Stall(for_s=chance.choice((1.0, 10.0))),
+            m.CutStep(),
+            m.RestartStep(
+                by=self._side(), kill=chance.random() < 0.5, blocks=chance.choice((0, 0, 3, 10, 150))
+            ),
+            m.StallStep(for_s=chance.choice((1.0, 10.0))),
         ]
         return chance.choice(steps)
 
     def _other(self) -> Step:
         chance = self._chance
         steps: list[Step] = [
-            m.Release(settle=chance.random() < 0.6),
-            m.Policy(by=self._side(), ppm=chance.randrange(300, 5_000)),
-            m.Pause(for_s=chance.choice((2.0, 2.0, SLOW_S))),
+            m.ReleaseStep(settle=chance.random() < 0.6),
+            m.PolicyStep(by=self._side(), ppm=chance.randrange(300, 5_000)),
+            m.PauseStep(for_s=chance.choice((2.0, 2.0, SLOW_S))),
         ]
         return chance.choices(steps, (3, 3, 1))[0]

@@ -11,7 +11,7 @@ P2WSH_PREFIX, P2WSH_BYTES = b"\x00\x20", 34
 CloseKind = Literal["cooperative", "force"]
 
 
-class Funding(NamedTuple):
+class StoryFunding(NamedTuple):
     """A channel's latest confirmed funding output, and the kind of close that has spent it, if any."""
 
     outpoint: str
@@ -42,7 +42,7 @@ class FundingFollower:
                 self._sats |= {_outpoint(tx.txid, index): out.sat for index, out in enumerate(tx.outputs)}
                 self._spenders |= {_outpoint(spent.txid, spent.vout): tx for spent in tx.inputs}
 
-    def follow(self, outpoint: str) -> Funding:
+    def follow(self, outpoint: str) -> StoryFunding:
         """The wallets of a story have no P2WSH address, so a spend that has such an output is a splice."""
         close: CloseKind | None = None
         while close is None and (spender := self._spenders.get(outpoint)):
@@ -56,7 +56,7 @@ class FundingFollower:
                 close = "cooperative"
             else:
                 outpoint = _outpoint(spender.txid, funding[0])
-        return Funding(outpoint, self._sats.get(outpoint, 0), close)
+        return StoryFunding(outpoint, self._sats.get(outpoint, 0), close)
 
 
 def _outpoint(txid: bytes, index: int) -> str:

@@ -37,7 +37,7 @@ class BaseStep(
     forbid_unknown_fields=True,
     omit_defaults=True,
     tag_field="do",
-    tag=str.lower,
+    tag=lambda name: name.removesuffix("Step").lower(),
 ):
     """With `overlap_s`, it begins so long after the step before it has begun, and not after its end."""
 
@@ -54,91 +54,91 @@ class ChannelStep(SideStep, frozen=True, kw_only=True):
     channel: Annotated[int, Meta(ge=0)] = 0
 
 
-class Open(SideStep, frozen=True, kw_only=True):
+class OpenStep(SideStep, frozen=True, kw_only=True):
     sat: Annotated[int, Meta(ge=20_000, le=MAX_SAT)] = 1_000_000
     push_sat: Annotated[int, Meta(ge=0, le=MAX_SAT)] = 0
     type: Literal["anchors", "static_remotekey"] = "anchors"
     announce: bool = True
 
 
-class Pay(ChannelStep, frozen=True, kw_only=True):
+class PayStep(ChannelStep, frozen=True, kw_only=True):
     """`count` payments at once. `all` is the most that the node sends."""
 
     amount_msat: Msat | Literal["all"]
     count: Count = 1
 
 
-class Hold(ChannelStep, frozen=True, kw_only=True):
+class HoldStep(ChannelStep, frozen=True, kw_only=True):
     """Payments whose HTLCs stay until a `release`."""
 
     amount_msat: Msat
     count: Count = 1
 
 
-class Release(BaseStep, frozen=True, kw_only=True):
+class ReleaseStep(BaseStep, frozen=True, kw_only=True):
     settle: bool = True
 
 
-class Splice(ChannelStep, frozen=True, kw_only=True):
+class SpliceStep(ChannelStep, frozen=True, kw_only=True):
     """In, or out if negative. `all` takes out the most that the nodes allow."""
 
     amount_sat: Annotated[int, Meta(ge=-MAX_SAT, le=MAX_SAT)] | Literal["all"]
     signing_s: Seconds = 0.0
 
 
-class Close(ChannelStep, frozen=True, kw_only=True):
+class CloseStep(ChannelStep, frozen=True, kw_only=True):
     force: bool = False
 
 
-class Policy(SideStep, frozen=True, kw_only=True):
+class PolicyStep(SideStep, frozen=True, kw_only=True):
     ppm: Annotated[int, Meta(ge=0, le=1_000_000)]
 
 
-class Restart(SideStep, frozen=True, kw_only=True):
+class RestartStep(SideStep, frozen=True, kw_only=True):
     """`blocks` are mined while the node is down."""
 
     kill: bool = False
     blocks: Annotated[int, Meta(ge=0, le=2_016)] = 0
 
 
-class Feerate(BaseStep, frozen=True, kw_only=True):
+class FeerateStep(BaseStep, frozen=True, kw_only=True):
     per_kw: Annotated[int, Meta(ge=253, le=250_000)]
 
 
-class Mine(BaseStep, frozen=True, kw_only=True):
+class MineStep(BaseStep, frozen=True, kw_only=True):
     blocks: Annotated[int, Meta(ge=1, le=2_016)] = 1
 
 
-class Confirm(BaseStep, frozen=True, kw_only=True):
+class ConfirmStep(BaseStep, frozen=True, kw_only=True):
     """Mine until every open, splice and close has taken effect."""
 
 
-class Reorg(BaseStep, frozen=True, kw_only=True):
+class ReorgStep(BaseStep, frozen=True, kw_only=True):
     """With `empty`, the transactions of the lost blocks stay in the mempool."""
 
     depth: Annotated[int, Meta(ge=1, le=MAX_REORG)] = 1
     empty: bool = False
 
 
-class Cut(BaseStep, frozen=True, kw_only=True):
+class CutStep(BaseStep, frozen=True, kw_only=True):
     """Nothing arrives for `for_s`, and then the connection is closed."""
 
     for_s: Seconds = 0.0
 
 
-class Stall(BaseStep, frozen=True, kw_only=True):
+class StallStep(BaseStep, frozen=True, kw_only=True):
     """Nothing arrives for `for_s`, and then everything does."""
 
     for_s: Seconds
 
 
-class Pause(BaseStep, frozen=True, kw_only=True):
+class PauseStep(BaseStep, frozen=True, kw_only=True):
     for_s: Seconds
 
 
 Step = (
-    Open | Pay | Hold | Release | Splice | Close | Policy | Restart
-    | Feerate | Mine | Confirm | Reorg | Cut | Stall | Pause
+    OpenStep | PayStep | HoldStep | ReleaseStep | SpliceStep | CloseStep | PolicyStep | RestartStep
+    | FeerateStep | MineStep | ConfirmStep | ReorgStep | CutStep | StallStep | PauseStep
 )  # fmt: skip
 STEP_NAMES = [str(kind.__struct_config__.tag) for kind in get_args(Step)]
 
@@ -180,17 +180,17 @@ def rejection_reasons(story: Story, step: Step) -> Iterator[str]:
         return
     node, peer = story.node(step.by), story.node(other(step.by))
     match step:
-        case Open():
+        case OpenStep():
             for name in (node.implementation, peer.implementation):
                 if step.type not in IMPLEMENTATIONS[name].driver.kinds:
                     yield f"type: {name} has no {step.type} channels; leave it out"
             if step.push_sat >= step.sat:
                 yield f"push_sat: {step.push_sat} is not less than sat; lower it"
-        case Hold() if not peer.can(HoldInvoiceDriver):
+        case HoldStep() if not peer.can(HoldInvoiceDriver):
             yield f"{peer.implementation} has no hold invoices; use `pay`"
-        case Policy() if not node.can(PolicyDriver):
+        case PolicyStep() if not node.can(PolicyDriver):
             yield f"{node.implementation} cannot be told its fees; remove the step"
-        case Splice():
+        case SpliceStep():
             for end in (node, peer):
                 if not end.can(SplicingDriver):
                     yield f"{end.implementation} does not splice; remove the step"

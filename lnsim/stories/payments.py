@@ -30,7 +30,7 @@ class Unpaid(NamedTuple):
     is_remote: bool = False  # the payer sent its HTLC, and the payee failed it
 
 
-class HeldPayment(NamedTuple):
+class StoryHeldPayment(NamedTuple):
     channel: StoryChannel
     payee: HoldInvoiceDriver
     preimage: bytes
@@ -41,7 +41,7 @@ class StoryPayments:
     """Payments return None if they settle, and keep their channel's expected balances."""
 
     def __init__(self, drivers: Mapping[Side, NodeDriver]) -> None:
-        self.held: list[HeldPayment] = []
+        self.held: list[StoryHeldPayment] = []
         self._drivers = drivers
 
     async def pay(self, channel: StoryChannel, payer: Side, amount_msat: int) -> Unpaid | None:
@@ -68,7 +68,7 @@ class StoryPayments:
         assert isinstance(payee, HoldInvoiceDriver), "`load` lets only such ones hold"
         bolt11 = await payee.hold_invoice(amount_msat, DESCRIPTION, sha256(preimage).hexdigest())
         paying = asyncio.create_task(self._pay(channel, payer, amount_msat, bolt11))
-        self.held.append(HeldPayment(channel, payee, preimage, paying))
+        self.held.append(StoryHeldPayment(channel, payee, preimage, paying))
         return paying
 
     async def release(self, *, settle: bool, within_s: float) -> None:
@@ -91,7 +91,7 @@ class StoryPayments:
     async def abandon(self) -> None:
         await self._forget(list(self.held))
 
-    async def _forget(self, payments: list[HeldPayment]) -> None:
+    async def _forget(self, payments: list[StoryHeldPayment]) -> None:
         self.held = [held for held in self.held if held not in payments]
         for held in payments:
             held.paying.cancel()

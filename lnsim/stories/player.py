@@ -95,7 +95,7 @@ def _known_fault(network: StoryNetwork, failure: CheckFailed) -> str:
 
 
 def _interrupts(step: Step) -> bool:
-    return isinstance(step, m.Cut | m.Restart) or (isinstance(step, m.Close) and step.force)
+    return isinstance(step, m.CutStep | m.RestartStep) or (isinstance(step, m.CloseStep) and step.force)
 
 
 def _refusal(results: Sequence[Unpaid | None]) -> str:
@@ -161,7 +161,7 @@ class StoryPlayer:
             if isinstance(result, Exception):
                 raise result
         last = self.played[-1]
-        if len(steps) == 1 and isinstance(last.step, m.Open) and last.outcome != "done":
+        if len(steps) == 1 and isinstance(last.step, m.OpenStep) and last.outcome != "done":
             raise CheckFailed(ACCEPTED, [last.reason])
         await self._network.connect()
         await self._network.sync()
@@ -188,7 +188,7 @@ class StoryPlayer:
 
     async def _attempt(self, step: Step, after_s: float) -> PlayedStep:
         await asyncio.sleep(after_s)
-        if not isinstance(step, m.SideStep) or isinstance(step, m.Restart):
+        if not isinstance(step, m.SideStep) or isinstance(step, m.RestartStep):
             await self._happen(step)
             return PlayedStep(step, "done")
         live = self._channels.live
@@ -206,35 +206,43 @@ class StoryPlayer:
 
     async def _happen(
         self,
-        step: m.Release | m.Restart | m.Feerate | m.Mine | m.Confirm | m.Reorg | m.Cut | m.Stall | m.Pause,
+        step: m.ReleaseStep
+        | m.RestartStep
+        | m.FeerateStep
+        | m.MineStep
+        | m.ConfirmStep
+        | m.ReorgStep
+        | m.CutStep
+        | m.StallStep
+        | m.PauseStep,
     ) -> None:
         """The steps that no node can refuse."""
         network = self._network
         match step:
-            case m.Release():
+            case m.ReleaseStep():
                 await self._payments.release(settle=step.settle, within_s=ARRIVAL_S)
-            case m.Restart():
+            case m.RestartStep():
                 await self._restart(step)
-            case m.Feerate():
+            case m.FeerateStep():
                 network.fees.feerate_per_kw = step.per_kw
                 await self._mine(1)  # at which nodes ask for estimates
-            case m.Mine():
+            case m.MineStep():
                 await self._mine(step.blocks)
-            case m.Confirm():
+            case m.ConfirmStep():
                 await self._confirm()
-            case m.Reorg():
+            case m.ReorgStep():
                 await self._before_blocks(1)
                 await network.chain.reorg(step.depth, empty=step.empty)
-            case m.Cut() | m.Stall():
-                await network.proxy.stall(step.for_s, then_cut=isinstance(step, m.Cut))
-            case m.Pause():
+            case m.CutStep() | m.StallStep():
+                await network.proxy.stall(step.for_s, then_cut=isinstance(step, m.CutStep))
+            case m.PauseStep():
                 await asyncio.sleep(step.for_s)
             case _:
                 assert_never(step)
 
-    async def _of_the_node(self, step: m.Open | m.Policy) -> str:
+    async def _of_the_node(self, step: m.OpenStep | m.PolicyStep) -> str:
         driver = self._drivers[step.by]
-        if isinstance(step, m.Open):
+        if isinstance(step, m.OpenStep):
             peer_id = self._drivers[other(step.by)].node_id
             await driver.open_channel(
                 peer_id, step.sat, SAT * step.push_sat, kind=step.type, announce=step.announce
@@ -249,27 +257,29 @@ class StoryPlayer:
             channel.ppms[step.by] = step.ppm
         return ""
 
-    async def _in_channel(self, step: m.Pay | m.Hold | m.Splice | m.Close, channel: StoryChannel) -> str:
+    async def _in_channel(
+        self, step: m.PayStep | m.HoldStep | m.SpliceStep | m.CloseStep, channel: StoryChannel
+    ) -> str:
         """Returns why it was refused, if it was."""
         match step:
-            case m.Pay(amount_msat=int(amount_msat)):
+            case m.PayStep(amount_msat=int(amount_msat)):
                 results = await all_of(
                     *(self._payments.pay(channel, step.by, amount_msat) for _ in range(step.count))
                 )
                 return _refusal(results)
-            case m.Pay():
+            case m.PayStep():
                 return _refusal([await self._payments.pay_most(channel, step.by)])
-            case m.Hold():
+            case m.HoldStep():
                 return await self._hold(step, channel)
-            case m.Splice():
+            case m.SpliceStep():
                 return await self._splice(step, channel)
-            case m.Close():
+            case m.CloseStep():
                 await self._close(step, channel)
                 return ""
             case _:
                 assert_never(step)
 
-    async def _hold(self, step: m.Hold, channel: StoryChannel) -> str:
+    async def _hold(self, step: m.HoldStep, channel: StoryChannel) -> str:
         loop, payee = asyncio.get_running_loop(), other(step.by)
         before = channel.views[payee].received
         paying = [await self._payments.hold(channel, step.by, step.amount_msat) for _ in range(step.count)]
@@ -281,7 +291,7 @@ class StoryPlayer:
                 break
         return _refusal([task.result() if task.done() else None for task in paying])
 
-    async def _splice(self, step: m.Splice, channel: StoryChannel) -> str:
+    async def _splice(self, step: m.SpliceStep, channel: StoryChannel) -> str:
         driver, view = self._drivers[step.by], channel.views[step.by]
         assert isinstance(driver, SplicingDriver), "`load` has checked it"
         channel.splicers.add(step.by)
@@ -305,7 +315,7 @@ class StoryPlayer:
                 return ""
         return reason
 
-    async def _close(self, step: m.Close, channel: StoryChannel) -> None:
+    async def _close(self, step: m.CloseStep, channel: StoryChannel) -> None:
         async def release() -> None:
             if self._payments.held:
                 await asyncio.sleep(SHUTDOWN_S)
@@ -318,7 +328,7 @@ class StoryPlayer:
         channel.asked_close = "force" if step.force else channel.asked_close or "cooperative"
         await all_of(close(), release())
 
-    async def _restart(self, step: m.Restart) -> None:
+    async def _restart(self, step: m.RestartStep) -> None:
         async with self._restarting:
             await self._before_blocks(step.blocks)
             await self._network.stop_node(step.by, kill=step.kill)

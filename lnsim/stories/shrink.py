@@ -58,12 +58,12 @@ def _with_steps(story: Story, index: int, *steps: Step) -> Story:
 def _milder(step: Step) -> Iterator[Step]:
     if step.overlap_s is not None:
         yield replace(step, overlap_s=None)
-    if isinstance(step, m.Pay | m.Hold) and step.count > 1:
+    if isinstance(step, m.PayStep | m.HoldStep) and step.count > 1:
         yield replace(step, count=1)
         yield replace(step, count=step.count // 2)
-    if isinstance(step, m.Restart) and step.blocks:
+    if isinstance(step, m.RestartStep) and step.blocks:
         yield replace(step, blocks=0)
-    if isinstance(step, m.Restart) and step.kill:
+    if isinstance(step, m.RestartStep) and step.kill:
         yield replace(step, kill=False)
-    if isinstance(step, m.Splice) and step.signing_s:
+    if isinstance(step, m.SpliceStep) and step.signing_s:
         yield replace(step, signing_s=0.0)

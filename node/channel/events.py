@@ -138,7 +138,7 @@ class QuiescenceTimedOut(Struct, frozen=True):
     """The channel has been quiescent, or on its way there, for too long."""
 
 
-class ForceClose(Struct, frozen=True):
+class StartForceClose(Struct, frozen=True):
     command_id: int
     reason: str
 
@@ -213,7 +213,7 @@ class FundingUnconfirmed(Struct, frozen=True):
     outpoint: Outpoint | None = None
 
 
-class FundingDoubleSpent(Struct, frozen=True):
+class FundingConflictConfirmed(Struct, frozen=True):
     """A transaction that conflicts with our funding, or with one of its ancestors, is irrevocably confirmed."""
 
     outpoint: Outpoint | None = None  # None: the channel's first funding
@@ -291,7 +291,7 @@ class NewBlock(Struct, frozen=True):
 FundingEvent = (
     FundingConfirmed
     | FundingUnconfirmed
-    | FundingDoubleSpent
+    | FundingConflictConfirmed
     | SpliceConflicted
     | FundingSpent
     | FundingUnspent
@@ -330,7 +330,7 @@ ChannelInput = (
     | ProposeFeerate
     | SignCommitment
     | StartMutualClose
-    | ForceClose
+    | StartForceClose
     | AbandonOpening
     | AbandonFunding
     | BumpFunding

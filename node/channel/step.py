@@ -119,7 +119,7 @@ def _refusal(event: events.ChannelInput, why: str) -> Effects:
         case (
             events.Add()
             | events.StartMutualClose()
-            | events.ForceClose()
+            | events.StartForceClose()
             | events.StartSplice()
             | events.BumpFunding()
         ):
@@ -171,7 +171,7 @@ def _step(
             return _followed(adopted(ch), keys, policy)
         case events.StartMutualClose():
             return _followed(shutdown.shutdown(ch, event, keys), keys, policy)
-        case events.ForceClose(command_id, reason):
+        case events.StartForceClose(command_id, reason):
             return _force_close(ch, keys, command_id, reason)
         case events.AbandonOpening(reason, told):
             return forget(ch, reason, told=told) if ch.phase in OPENING or ch.is_pending_inbound else (ch, ())
@@ -187,7 +187,7 @@ def _step(
             splice = next((e for e in fundings(ch) if e.index and e.info.txid == txid), None)
             if splice is None:
                 return ch, ()
-            return _step(ch, events.FundingDoubleSpent(splice.outpoint), keys, policy)
+            return _step(ch, events.FundingConflictConfirmed(splice.outpoint), keys, policy)
         case events.OutputSpent():
             return spends.output_spent(ch, event, keys)
         case events.OutputUnspent():

@@ -48,7 +48,7 @@ def returning(kind: type[T]) -> Callable[[Call[P, Any]], Call[P, T]]:
     return convert
 
 
-class Calls(Declared):
+class TypedCalls(Declared):
     """The calls that are not listed here return their TypedDict. A test ties each result class to its TypedDict."""
 
     getinfo = returning(r.Info)(Declared.getinfo)
@@ -93,9 +93,9 @@ class Calls(Declared):
     withdraw = returning(r.Withdrawal)(Declared.withdraw)
 
 
-class BlockingCalls(Calls, BlockingTransport):
+class BlockingCalls(TypedCalls, BlockingTransport):
     """The typed calls, for a class that implements `call` and `stream`."""
 
 
-class AsyncCalls(Calls, AsyncTransport):
+class AsyncCalls(TypedCalls, AsyncTransport):
     """The same, as coroutines."""

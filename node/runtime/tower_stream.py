@@ -89,7 +89,7 @@ class TowerStream(asyncio.Protocol):
         await self._until(lambda: bool(self._unread))
         if isinstance(message := self._take(), kind):
             return message
-        if isinstance(message, wtwire.Error):
+        if isinstance(message, wtwire.TowerError):
             raise MalformedMessage(f"the other end reports {wtwire.code_name(message.code)}")
         raise MalformedMessage(f"{type(message).__name__} where {kind.__name__} was expected")
 

@@ -56,7 +56,7 @@ class TowerPort:
 
     async def _serve(self, stream: TowerStream, source: str) -> None:
         try:
-            theirs = await stream.receive(wtwire.Init)
+            theirs = await stream.receive(wtwire.TowerInit)
             await stream.send([wtwire.init(self._chain_hash, is_tower=True)])
             wtwire.check_init(theirs, self._chain_hash)
             await self._take_session(stream)

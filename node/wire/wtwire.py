@@ -1,6 +1,6 @@
 """The messages of LND's watchtower protocol, wtwire. They travel over BOLT 8, on connections of their own.
 
-A connection's static key is its session's id. After both `Init`s the client sends one `CreateSession`, one
+A connection's static key is its session's id. After both `TowerInit`s the client sends one `CreateSession`, one
 `DeleteSession`, or any number of `StateUpdate`s.
 """
 
@@ -57,12 +57,12 @@ class CompactSizeBytes:
 VarBytes = Annotated[bytes, CompactSizeBytes()]
 
 
-class Init(WireStruct, frozen=True):
+class TowerInit(WireStruct, frozen=True):
     features: Data
     chain_hash: ChainHash
 
 
-class Error(WireStruct, frozen=True):
+class TowerError(WireStruct, frozen=True):
     code: U16
     data: VarBytes = b""
 
@@ -104,8 +104,8 @@ class DeleteSessionReply(WireStruct, frozen=True):
 
 # Not `codec.Message`s: on a peer's connection these type numbers are unknown.
 TYPES: dict[int, type[WireStruct]] = {
-    600: Init,
-    601: Error,
+    600: TowerInit,
+    601: TowerError,
     602: CreateSession,
     603: CreateSessionReply,
     604: StateUpdate,
@@ -129,13 +129,13 @@ def decode(data: bytes) -> WireStruct:
     return decode_record(kind, data, 2)[0]
 
 
-def init(chain_hash: bytes, *, is_tower: bool) -> Init:
+def init(chain_hash: bytes, *, is_tower: bool) -> TowerInit:
     """A client requires the features that it uses, and a tower offers them."""
     required = 1 << ALTRUIST_SESSIONS | 1 << ANCHOR_COMMIT
-    return Init(bytes((required << 1 if is_tower else required,)), chain_hash)
+    return TowerInit(bytes((required << 1 if is_tower else required,)), chain_hash)
 
 
-def check_init(theirs: Init, chain_hash: bytes) -> None:
+def check_init(theirs: TowerInit, chain_hash: bytes) -> None:
     """Raises MalformedMessage for another chain, or an unknown required feature."""
     if theirs.chain_hash != chain_hash:
         raise MalformedMessage("it is on another Bitcoin network")

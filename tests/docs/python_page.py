@@ -12,7 +12,7 @@ from lnsim import client, testing
 from lnsim.run.payment_runner import Outcome
 from lnsim.run.script import User
 from node.client import events, results, states
-from node.client.calls import Calls
+from node.client.calls import TypedCalls
 from node.rpc import errors
 from node.schema.api import CALLS as DECLARED
 
@@ -105,7 +105,7 @@ def _client() -> list[str]:
         (f"`Client{_signature(base.__init__).removesuffix(' -> None')}`", inspect.getdoc(base.__init__)),
         (f"`Client.from_config{_signature(client.Client.from_config)}`", inspect.getdoc(base.from_config)),
     ]
-    typed = {name: getattr(Calls, name).declared for name in DECLARED if name != "events"}
+    typed = {name: getattr(TypedCalls, name).declared for name in DECLARED if name != "events"}
     return [
         "## Client",
         CLIENT,

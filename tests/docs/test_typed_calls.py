@@ -10,11 +10,11 @@ import strict_results
 from every_call import busy_backend, responses
 
 from node.backend.books.events import KINDS
-from node.client.calls import Calls, ObjectCall
+from node.client.calls import ObjectCall, TypedCalls
 from node.client.events import BY_KIND
 from node.schema.api import CALLS
 
-TYPED = {name: each.declared for name, each in vars(Calls).items() if isinstance(each, ObjectCall)}
+TYPED = {name: each.declared for name, each in vars(TypedCalls).items() if isinstance(each, ObjectCall)}
 REMEDY = "make node/client/results.py match"
 
 

@@ -33,7 +33,7 @@ async def send(bench: Bench, tx: bytes) -> None:
 
 
 async def close(bench: Bench, peer) -> None:
-    bench.backend.channels.apply(bench.record(peer), ev.ForceClose(1, "for the test"))
+    bench.backend.channels.apply(bench.record(peer), ev.StartForceClose(1, "for the test"))
     await rest(bench)
 
 

@@ -252,7 +252,9 @@ class OrderChannelOpener:
                 chain.height >= order.failed_height + FORCE_CLOSE_BLOCKS
                 and not channel.restart.deferred_close_reason
             ):
-                self._channels.apply_all([record], ev.ForceClose(INTERNAL, "the opening fee was not paid"))
+                self._channels.apply_all(
+                    [record], ev.StartForceClose(INTERNAL, "the opening fee was not paid")
+                )
             elif channel.closing is None:
                 feerates = for_close(channel, self._channels.policy)
                 self._channels.apply_all(

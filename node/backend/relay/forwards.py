@@ -211,7 +211,7 @@ class Forwarder:
         """Force close on a peer that claimed an HTLC which we had written off, so it cannot repeat that."""
         if self._htlcs.is_open(record.channel.channel_id):
             reason = f"HTLC {effect.htlc_id} was fulfilled long after its expiry"
-            self._channels.apply(record, ev.ForceClose(INTERNAL, reason))
+            self._channels.apply(record, ev.StartForceClose(INTERNAL, reason))
 
     def _advance(self, key: HtlcKey, circuit: forward.ForwardCircuit, event: forward.DownstreamEvent) -> None:
         after, effects = forward.step(circuit, event)

@@ -55,7 +55,7 @@ class TowerDialler:
             async with asyncio.timeout(timeout_s):
                 await self._runtime.connect(address, lambda: stream, proxy=proxy)
             await stream.send([wtwire.init(self._chain_hash, is_tower=False)])
-            wtwire.check_init(await stream.receive(wtwire.Init), self._chain_hash)
+            wtwire.check_init(await stream.receive(wtwire.TowerInit), self._chain_hash)
         except BaseException:
             stream.close()
             raise

@@ -51,7 +51,7 @@ def step(
             return attempts.abort(ch, reason, told=told) if dual.attempt else attempts.answered(ch)
         case events.SharedTxDoubleSpent(txid) if any(each.tx.txid == txid for each in dual.signed):
             return on_chain.double_spent(ch, txid)
-        case events.FundingDoubleSpent() if len(dual.signed) > 1 and not ch.splicing.index:
+        case events.FundingConflictConfirmed() if len(dual.signed) > 1 and not ch.splicing.index:
             return ch, ()  # it tells nothing of the other attempts
         case events.FundingUnconfirmed():
             after, effects = usual(ch, event)

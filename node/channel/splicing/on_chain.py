@@ -37,7 +37,7 @@ def funding_event(
             return _spent(ch, funding, event, keys)
         case events.FundingUnspent():
             return chain.funding_unspent(ch, keys) if fundings.spend_of(ch, funding) else (ch, ())
-        case events.FundingDoubleSpent():
+        case events.FundingConflictConfirmed():
             is_splice = funding.index and event.outpoint is not None
             return _double_spent(ch, funding, keys) if is_splice else chain.funding_double_spent(ch)
         case events.SpliceConflicted():

@@ -33,9 +33,9 @@ def test_fifty_seeds_draw_every_step_by_either_side_and_every_option():
     stories = [draw_story(OURS, "cln", seed) for seed in range(50)]
     steps = [step for story in stories for step in story.steps]
     assert {type(step) for step in steps} == set(get_args(m.Step))
-    for kind in (m.Open, m.Pay, m.Splice, m.Close, m.Restart):
+    for kind in (m.OpenStep, m.PayStep, m.SpliceStep, m.CloseStep, m.RestartStep):
         assert {step.by for step in steps if isinstance(step, kind)} == {"a", "b"}
-    assert {step.by for step in steps if isinstance(step, m.Splice) and step.signing_s > 60} == {"b"}
+    assert {step.by for step in steps if isinstance(step, m.SpliceStep) and step.signing_s > 60} == {"b"}
     drawn = {option for story in stories for option in story.b.options}
     assert drawn == {option for row in IMPLEMENTATIONS["cln"].options for option in row}
 
@@ -81,7 +81,7 @@ def test_a_wrong_command_line_is_refused(arguments, message, tmp_path, monkeypat
 
 async def test_shrinking_keeps_only_what_the_failure_needs_and_stays_within_its_runs():
     drawn, padding = draw_story(OURS, "cln", 1), "message-padding=true"
-    burst = m.Pay(by="b", amount_msat=7, count=12)
+    burst = m.PayStep(by="b", amount_msat=7, count=12)
     story = replace(
         drawn,
         b=m.StoryNode("cln", ("commit-time=0", padding)),
@@ -91,7 +91,9 @@ async def test_shrinking_keeps_only_what_the_failure_needs_and_stays_within_its_
 
     async def failing_part(candidate):
         played.append(candidate)
-        bursts = [s for s in candidate.steps if isinstance(s, m.Pay) and s.amount_msat == 7 and s.count >= 3]
+        bursts = [
+            s for s in candidate.steps if isinstance(s, m.PayStep) and s.amount_msat == 7 and s.count >= 3
+        ]
         is_open = candidate.steps[:2] == story.steps[:2]
         return candidate if bursts and is_open and padding in candidate.b.options else None
 

@@ -10,12 +10,12 @@ from node.channel.chain import COINBASE_MATURITY, commitment_number
 from node.channel.commitments import published
 from node.channel.events import (
     Add,
-    ForceClose,
     FundingConfirmed,
     FundingSpent,
     FundingUnconfirmed,
     FundingUnspent,
     NewBlock,
+    StartForceClose,
     StartMutualClose,
 )
 from node.channel.model import ChannelLifecycle
@@ -89,7 +89,7 @@ def test_while_the_peers_commitment_waits_for_a_block_we_can_publish_ours():
     pair = Pair().ready(ANCHORS)
     alice = pair.alice
     alice.do(FundingSpent(published(pair.bob.channel, pair.bob.keys)))
-    effects = alice.do(ForceClose(7, "the operator asked for it"))
+    effects = alice.do(StartForceClose(7, "the operator asked for it"))
     assert [txid_of(tx) for tx in published_by(effects)] == [alice.channel.local_commit.txid]
     assert effects[-1] == fx.CommandReply(7)
 
@@ -101,18 +101,18 @@ def test_a_close_that_left_its_block_and_the_mempool_is_made_by_us():
     theirs = published(pair.bob.channel, pair.bob.keys)
     alice.do(FundingSpent(theirs, HEIGHT + 9))
     assert alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
-    assert alice.do(ForceClose(7, "please"))[-1].error
+    assert alice.do(StartForceClose(7, "please"))[-1].error
     alice.do(FundingSpent(theirs))
     assert not alice.told(fx.PublishTx)[1:], "it is still on its way"
     ours = [alice.channel.local_commit.txid]
     assert [txid_of(tx) for tx in published_by(alice.do(FundingUnspent()))] == ours
-    assert [txid_of(tx) for tx in published_by(alice.do(ForceClose(8, "once more")))] == ours
+    assert [txid_of(tx) for tx in published_by(alice.do(StartForceClose(8, "once more")))] == ours
 
 
 def test_a_channel_that_holds_nothing_of_ours_is_kept_until_the_chain_has_its_end():  # bolt5.failing.keep
     pair = Pair().ready(ANCHORS, push_msat=0)
     bob = pair.bob
-    bob.do(ForceClose(7, "nobody publishes it"))
+    bob.do(StartForceClose(7, "nobody publishes it"))
     assert bob.channel.local_msat == 0
     bob.do(NewBlock(HEIGHT + 50_000))
     assert bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
@@ -125,7 +125,7 @@ def test_what_is_published_was_never_revoked():  # bolt5.revoked.own
     for seed in range(3):
         pair.add(alice, seed=seed)
         pair.settle()
-        (tx,) = published_by(step(alice.channel, ForceClose(7, "now"), alice.keys, alice.policy)[1])
+        (tx,) = published_by(step(alice.channel, StartForceClose(7, "now"), alice.keys, alice.policy)[1])
         revoked = len(alice.sent(bolt2.RevokeAndAck))
         assert commitment_number(alice.channel, tx) == revoked, "they are counted from 0"
 
@@ -136,7 +136,7 @@ def test_what_may_be_revoked_is_not_published_for_a_close_that_is_gone():
     alice.do(FundingSpent(published(pair.bob.channel, pair.bob.keys), HEIGHT + 9))
     alice.channel = replace(alice.channel, restart=replace(alice.channel.restart, is_old_copy=True))
     assert alice.do(FundingUnspent()) == (fx.StoreChannel(),)
-    assert alice.do(ForceClose(7, "please"))[-1].error
+    assert alice.do(StartForceClose(7, "please"))[-1].error
 
 
 @pytest.mark.parametrize("height", [0, HEIGHT + 10])

@@ -6,7 +6,6 @@ from channel_pair import ANCHORS, FEERATES, Pair, assert_agree, preimage
 from node.channel.events import (
     Add,
     DatabaseRestored,
-    ForceClose,
     Fulfill,
     MessageReceived,
     NewBlock,
@@ -15,6 +14,7 @@ from node.channel.events import (
     ProposeFeerate,
     SessionAdopted,
     SessionHeld,
+    StartForceClose,
     StartMutualClose,
 )
 from node.channel.model import ChannelLifecycle, PeerConnectivity, UpdateState, decode, encode
@@ -80,7 +80,7 @@ def test_a_close_asked_for_meanwhile_begins_when_it_is_adopted(pair):
 
 def test_a_channel_that_failed_meanwhile_says_so_when_it_is_adopted(pair):
     pair.alice.do(SessionHeld())
-    pair.alice.do(ForceClose(1, "enough"))
+    pair.alice.do(StartForceClose(1, "enough"))
     pair.alice.outbox.clear()  # nobody was there to be told
     pair.alice.do(SessionAdopted())
     assert [error.data for error in pair.alice.sent(bolt1.Error)] == [b"enough"] * 2

@@ -10,7 +10,6 @@ from node.channel.balance import expected_claims
 from node.channel.commitments import published
 from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.events import (
-    ForceClose,
     FundingConfirmed,
     FundingSpent,
     MessageReceived,
@@ -20,6 +19,7 @@ from node.channel.events import (
     OutputUnspent,
     PeerDisconnected,
     SignCommitment,
+    StartForceClose,
     StartMutualClose,
 )
 from node.channel.model import ChannelLifecycle, FulfillResolution, decode
@@ -35,7 +35,7 @@ def test_a_preimage_that_crosses_our_forced_close_is_told():
     htlc_id = pair.add(alice)
     pair.settle()
     pair.fulfill(bob, htlc_id)
-    alice.do(ForceClose(7, "the operator, a block, or an error of the peer"))
+    alice.do(StartForceClose(7, "the operator, a block, or an error of the peer"))
     pair.deliver(bob)
     assert alice.log[-2:] == [fx.StoreChannel(), fx.HtlcFulfilled(htlc_id, preimage(1))]
     assert decode(alice.stored).offered[htlc_id].resolution == FulfillResolution(preimage(1))
@@ -48,7 +48,7 @@ def test_a_preimage_outweighs_a_failure_that_was_not_final():
     pair.settle()
     pair.fail(bob, htlc_id)
     pair.settle(until=lambda: bool(alice.sent(bolt2.RevokeAndAck)[1:]))
-    alice.do(ForceClose(7, "before the failure is final"))
+    alice.do(StartForceClose(7, "before the failure is final"))
     late = bolt2.UpdateFulfillHtlc(alice.channel.channel_id, htlc_id, preimage(1))
     alice.do(MessageReceived(late))
     assert alice.told(fx.HtlcFulfilled) == [fx.HtlcFulfilled(htlc_id, preimage(1))]
@@ -59,7 +59,7 @@ def test_a_wrong_preimage_after_the_end_tells_nothing():
     pair = Pair().ready(ANCHORS)
     htlc_id = pair.add(pair.alice)
     pair.settle()
-    pair.alice.do(ForceClose(7, "now"))
+    pair.alice.do(StartForceClose(7, "now"))
     wrong = bolt2.UpdateFulfillHtlc(pair.alice.channel.channel_id, htlc_id, preimage(2))
     assert pair.alice.do(MessageReceived(wrong)) == ()
 
@@ -69,7 +69,7 @@ def test_the_error_is_repeated_only_to_a_peer_that_asks_for_the_channel(height):
     """Core Lightning hangs up at an error about a channel that it has closed."""
     pair = Pair().ready(ANCHORS)
     alice, bob = pair.ends
-    alice.do(ForceClose(7, "now"))
+    alice.do(StartForceClose(7, "now"))
     if height is not None:
         alice.do(FundingSpent(published(alice.channel, alice.keys), height))
     alice.do(PeerDisconnected())

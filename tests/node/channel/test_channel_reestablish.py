@@ -8,7 +8,6 @@ from node.channel import effects as fx
 from node.channel.events import (
     DatabaseRestored,
     Fail,
-    ForceClose,
     Fulfill,
     HtlcsProcessed,
     MessageReceived,
@@ -17,6 +16,7 @@ from node.channel.events import (
     PeerDisconnected,
     ProposeFeerate,
     SignCommitment,
+    StartForceClose,
 )
 from node.channel.model import ChannelLifecycle, PeerConnectivity, UpdateState, decode
 from node.channel.parameters import ChannelAcceptanceLimits
@@ -503,7 +503,7 @@ def restored_with_an_htlc():
 def test_a_restored_state_is_not_published_before_the_peer_has_shown_where_it_stands():
     pair = restored_with_an_htlc()
     assert pair.alice.channel.phase is ChannelLifecycle.NORMAL
-    pair.alice.do(ForceClose(9, "asked for"))
+    pair.alice.do(StartForceClose(9, "asked for"))
     assert pair.alice.channel.phase is ChannelLifecycle.DATA_LOSS
     assert not commitments_published(pair.alice)
 

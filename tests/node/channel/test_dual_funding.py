@@ -175,7 +175,7 @@ def test_a_force_close_follows_the_attempt_that_confirms():
     bump(pair.a)
     pair.run()
     first = attempts(pair.a)[0]
-    pair.b.do(ev.ForceClose(9, "test"))
+    pair.b.do(ev.StartForceClose(9, "test"))
 
     (published,) = [each for each in pair.b.confirm(first) if isinstance(each, fx.PublishTx)]
 
@@ -353,7 +353,7 @@ def test_one_double_spent_attempt_does_not_end_the_channel():
     pair = opened()
     bump(pair.a)
     pair.run()
-    for event in (ev.FundingDoubleSpent(), ev.SharedTxDoubleSpent(attempts(pair.a)[1].txid)):
+    for event in (ev.FundingConflictConfirmed(), ev.SharedTxDoubleSpent(attempts(pair.a)[1].txid)):
         pair.a.do(event)
     pair.confirm(attempts(pair.a)[0])
     pair.check_usable()

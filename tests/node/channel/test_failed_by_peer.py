@@ -7,7 +7,7 @@ from node.backend.wait_table import WaitKind
 from node.backend.waits.channel_waits import channel_waits
 from node.channel import effects as fx
 from node.channel.deadlines import DOUBT_BLOCKS
-from node.channel.events import ForceClose, MessageReceived, NewBlock, NodeStarted, PeerConnected
+from node.channel.events import MessageReceived, NewBlock, NodeStarted, PeerConnected, StartForceClose
 from node.channel.model import ChannelLifecycle
 from node.wire import bolt1, bolt2
 
@@ -53,6 +53,6 @@ def test_its_own_channel_reestablish_still_ends_the_wait():
 
 def test_a_force_close_of_our_own_still_asks_the_peer():
     bob = restarted(is_funded=True).bob
-    bob.do(ForceClose(5, "closed by the operator"))
+    bob.do(StartForceClose(5, "closed by the operator"))
     bob.do(PeerConnected(FEATURES))
     assert bob.sent(bolt2.ChannelReestablish)

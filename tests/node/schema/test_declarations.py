@@ -12,13 +12,13 @@ from node.backend.api.commands import SUBJECTS as HANDLER_CLASSES
 from node.channel import deadlines, open_checks
 from node.channel import limits as channel_limits
 from node.client import AsyncClient, Client
-from node.client.calls import Calls, ObjectCall
+from node.client.calls import ObjectCall, TypedCalls
 from node.payment import builders, invoice, routing_policy
 from node.schema import limits
 from node.schema.api import CALLS, SUBJECTS, AsyncApi, BlockingApi, calls_of
 from node.schema.call import Stream
 
-OBJECT_CALLS = {name: each for name, each in vars(Calls).items() if isinstance(each, ObjectCall)}
+OBJECT_CALLS = {name: each for name, each in vars(TypedCalls).items() if isinstance(each, ObjectCall)}
 
 
 def test_each_call_is_declared_once_and_handled_once():

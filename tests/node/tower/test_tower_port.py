@@ -47,7 +47,7 @@ class Clients:
         stream = TowerStream(HandshakeInitiator(bytes([number]) * 32, self.runtime.entropy(32), key), 30.0)
         await self.runtime.connect(address, lambda: stream)
         await stream.send([wtwire.init(chain_hash, is_tower=False)])
-        await stream.receive(wtwire.Init)
+        await stream.receive(wtwire.TowerInit)
         return stream
 
     async def codes(self, number, *requests, **options):

@@ -70,7 +70,7 @@ class ClosingHandlers(Handlers):
         return {"channel_id": channel_id}
 
     async def forceclose(self, *, channel_id: str, reason: str) -> CloseResult:
-        await self._command(self._record(channel_id), lambda command: ev.ForceClose(command, reason))
+        await self._command(self._record(channel_id), lambda command: ev.StartForceClose(command, reason))
         return {"channel_id": channel_id}
 
     async def closes(self, *, mempool: bool) -> ForceCloses:
@@ -109,7 +109,7 @@ class ClosingHandlers(Handlers):
             )
 
     async def _command(
-        self, record: ChannelRecord, event: Callable[[int], ev.StartMutualClose | ev.ForceClose]
+        self, record: ChannelRecord, event: Callable[[int], ev.StartMutualClose | ev.StartForceClose]
     ) -> None:
         openings = self._node.openings
         command = openings.new_command()

@@ -197,7 +197,7 @@ class FundingConflictDetector:
         is_irrevocable = height is not None and self._watcher.tip.height - height + 1 >= IRREVOCABLE_BLOCKS
         if is_irrevocable and self._publisher.is_funding(txid):
             funding = parse_transaction(self._publisher.transaction(txid))
-            self._channels.apply_all(self._records(funding), ev.FundingDoubleSpent())
+            self._channels.apply_all(self._records(funding), ev.FundingConflictConfirmed())
             self._prune()
 
     def _prune(self) -> None:

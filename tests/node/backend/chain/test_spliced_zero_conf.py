@@ -4,7 +4,7 @@ from msgspec.structs import replace
 from splice_pair import SplicePair
 
 from node.backend.chain.publisher import BroadcastAction, broadcast_action
-from node.channel.events import FundingDoubleSpent
+from node.channel.events import FundingConflictConfirmed
 from node.channel.model import ChannelLifecycle
 
 
@@ -26,5 +26,5 @@ def test_its_first_funding_is_still_broadcast():
 
 def test_it_ends_when_its_first_funding_is_double_spent():
     alice, _ = spliced()
-    alice.do(FundingDoubleSpent())
+    alice.do(FundingConflictConfirmed())
     assert (alice.channel.phase, alice.published("commitment")) == (ChannelLifecycle.CLOSED, [])

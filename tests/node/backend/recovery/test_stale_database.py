@@ -132,7 +132,7 @@ async def test_a_commitment_that_waits_for_the_disk_is_not_broadcast_after_the_e
     await roll_back(rig)
     await rig.blocks(DOUBT_BLOCKS)
     channels = rig.bench.backend.channels
-    channels.apply(rig.bench.record(rig.bob), ev.ForceClose(0, "an HTLC has timed out"))
+    channels.apply(rig.bench.record(rig.bob), ev.StartForceClose(0, "an HTLC has timed out"))
     channels.apply(rig.bench.record(rig.alice), ev.FundingSpent(rig.commitment_of(rig.alice)))
     await rig.seen()
     await rig.restart()

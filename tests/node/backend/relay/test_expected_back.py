@@ -62,7 +62,7 @@ async def test_what_the_chain_took_over_meanwhile_goes_on_to_nobody(bench) -> No
     bench.frontends[1].lose()
     forward(bench, PREIMAGE)
     await bench.settle()
-    bench.backend.channels.apply(bench.record(alice), ev.ForceClose(1, "asked for"))
+    bench.backend.channels.apply(bench.record(alice), ev.StartForceClose(1, "asked for"))
     assert bench.record(alice).channel.phase is ChannelLifecycle.FORCE_CLOSED
 
     await bench.connect(bob, bench.frontends[0])

@@ -15,12 +15,12 @@ from node.channel.commitments import published
 from node.channel.events import (
     Add,
     DatabaseRestored,
-    ForceClose,
     FundingSpent,
     MessageReceived,
     NewBlock,
     ProposeFeerate,
     SignCommitment,
+    StartForceClose,
     StartMutualClose,
 )
 from node.channel.model import ChannelLifecycle, decode
@@ -608,7 +608,7 @@ def test_a_forced_close_stores_then_tells_then_publishes():  # bolt5.failing.pub
     pair = Pair().ready()
     pair.add(pair.alice)
     pair.settle()
-    effects = pair.alice.do(ForceClose(7, "the operator asked for it"))
+    effects = pair.alice.do(StartForceClose(7, "the operator asked for it"))
     kinds = [type(effect) for effect in effects]
     assert kinds == [fx.StoreChannel, fx.SendMessage, fx.PublishTx, fx.ForceClosed, fx.CommandReply]
     tx = effects[2].tx
@@ -622,7 +622,7 @@ def test_a_forced_close_stores_then_tells_then_publishes():  # bolt5.failing.pub
         end.do(FundingSpent(tx, HEIGHT + 20))
         assert end.channel.spent.kind == kind
         assert decode(end.stored) == end.channel
-    assert pair.alice.do(ForceClose(8, "again"))[0].error
+    assert pair.alice.do(StartForceClose(8, "again"))[0].error
 
 
 def test_the_peers_commitment_on_the_chain_ends_the_channel():
@@ -717,7 +717,7 @@ def test_many_small_htlcs_are_worth_a_close_together():
 def test_an_unsigned_htlc_is_dropped_by_a_forced_close():
     pair = Pair().ready()
     pair.add(pair.alice)
-    pair.alice.do(ForceClose(7, "now"))
+    pair.alice.do(StartForceClose(7, "now"))
     assert pair.alice.told(fx.HtlcDropped) == [fx.HtlcDropped(0)]
 
 
@@ -725,7 +725,7 @@ def test_an_unsigned_htlc_of_a_restored_channel_keeps_its_id_through_the_close()
     pair = Pair().ready()
     pair.add(pair.alice)
     theirs = published(pair.bob.channel, pair.bob.keys)
-    for event in (DatabaseRestored(), ForceClose(7, "now"), FundingSpent(theirs, HEIGHT + 10)):
+    for event in (DatabaseRestored(), StartForceClose(7, "now"), FundingSpent(theirs, HEIGHT + 10)):
         pair.alice.do(event)
         assert (list(pair.alice.channel.offered), pair.alice.channel.next_offered_id) == ([0], 1)
     assert pair.alice.channel.spent.kind == "remote"

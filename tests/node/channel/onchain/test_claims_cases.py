@@ -164,7 +164,7 @@ def test_a_spend_that_nobody_can_have_made_ends_the_channel_and_raises_nothing(i
     pair = Pair().ready(ANCHORS)
     alice = pair.alice
     if is_closed:
-        alice.do(ev.ForceClose(7, "before"))
+        alice.do(ev.StartForceClose(7, "before"))
     funding = alice.channel.funding
     stolen = Transaction(2, (TxIn(funding.txid, funding.output_index),), (TxOut(1, b"\x51"),), 0)
     confirm(alice, stolen.serialize())

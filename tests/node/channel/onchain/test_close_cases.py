@@ -209,7 +209,7 @@ def test_an_htlc_without_any_output_is_decided_at_once(is_known):
     pair = Pair().ready(ANCHORS)
     alice, bob = pair.ends
     (htlc_id,) = pending(pair, 200_000)
-    alice.do(ev.ForceClose(7, "now"))
+    alice.do(ev.StartForceClose(7, "now"))
     if is_known:  # it crossed our failure
         alice.do(ev.MessageReceived(bolt2.UpdateFulfillHtlc(bob.channel.channel_id, htlc_id, preimage(1))))
     later(alice, 1)
@@ -388,7 +388,7 @@ def test_a_preimage_after_a_failure_that_was_never_final_is_worth_the_htlc(kind,
     (htlc_id,) = pending(pair, 20_000_000)
     pair.fail(bob, htlc_id)
     pair.disconnect()
-    bob.do(ev.ForceClose(7, "the peer is away"))
+    bob.do(ev.StartForceClose(7, "the peer is away"))
     holder = bob if whose == "ours" else alice
     confirm(bob, published(holder.channel, holder.keys))
     assert not any("success" in what for what in whats(bob))

@@ -139,7 +139,7 @@ def test_a_force_close_follows_the_chain(engine):
     alice, first = pair.alice, pair.alice.channel.funding.txid
     alice.do(ev.FundingSpent(txs[1], 0))
     assert alice.channel.spent is None
-    alice.do(ev.ForceClose(1, "test"))
+    alice.do(ev.StartForceClose(1, "test"))
     for step, funding_txid in (
         (lambda: None, first),
         (lambda: confirm(alice, txs[1], pair.height + 1), txid_of(txs[1])),
@@ -160,7 +160,7 @@ def test_a_force_close_does_not_wait_behind_an_unconfirmed_splice():
     pair, txs = busy_pair()
     alice, first = pair.alice, pair.alice.channel.funding.txid
     theirs = ev.FundingSpent(published_on(pair.bob, txid_of(txs[0])), 0, alice.candidates[0].outpoint)
-    for event in (theirs, ev.ForceClose(1, "test"), theirs):
+    for event in (theirs, ev.StartForceClose(1, "test"), theirs):
         alice.do(event)
     assert [parse(tx).inputs[0].txid for tx in alice.published("commitment")] == [first]
     assert (alice.channel.funding.txid, alice.channel.spent) == (first, None)
@@ -173,7 +173,7 @@ def test_a_commitment_on_a_splice_that_has_lost_is_not_taken_for_the_close():
     alice.do(ev.FundingSpent(published_on(pair.bob, txid_of(txs[0])), 0, alice.candidates[0].outpoint))
     pair.lock(txs[1])
     pair.mine(blocks=IRREVOCABLE_BLOCKS)
-    alice.do(ev.ForceClose(1, "test"))
+    alice.do(ev.StartForceClose(1, "test"))
     assert alice.channel.spent is None
 
 
@@ -231,7 +231,7 @@ def test_a_force_close_within_a_negotiation():
     pair = SplicePair()
     pair.start(pair.alice, 100_000)
     pair.until(pair.alice, bolt2.CommitmentSigned)
-    pair.alice.do(ev.ForceClose(1, "test"))
+    pair.alice.do(ev.StartForceClose(1, "test"))
     assert pair.alice.reply.error == "the channel is force_closed"
     assert pair.alice.told(fx.ReleaseContribution)
     pair.settle()
@@ -259,7 +259,7 @@ def test_the_peer_changes_its_funding_key(engine):
     alice = pair.alice
     assert is_valid_splice(engine, alice.candidates[0])
     confirm(alice, tx, pair.height + 1)
-    alice.do(ev.ForceClose(1, "test"))
+    alice.do(ev.StartForceClose(1, "test"))
     assert alice.channel.remote.funding_pubkey == pair.bob.channel.local.funding_pubkey
     assert spends_funding(engine, alice.channel, alice.published("commitment")[0])
 

@@ -219,7 +219,7 @@ def test_nothing_is_revoked_for_a_peer_that_aborts_after_our_tx_signatures():  #
     assert_warned(bob.get(alice.sent(bolt2.CommitmentSigned)[-1]), "missing")
     assert not bob.sent(bolt2.RevokeAndAck)
 
-    bob.do(ev.FundingDoubleSpent(bob.candidates[0].outpoint))
+    bob.do(ev.FundingConflictConfirmed(bob.candidates[0].outpoint))
     pair.bounce()
     pair.pay(bob)
     pair.assert_healthy()

@@ -123,7 +123,7 @@ def test_a_disowned_splice_that_confirms_is_one_that_we_can_close(amount_sat):
     pair = SplicePair()
     tx = disown(pair, amount_sat)
     pair.mine(tx, ends=[pair.bob])
-    pair.bob.do(ev.ForceClose(1, "by hand"))
+    pair.bob.do(ev.StartForceClose(1, "by hand"))
     assert txid_of(tx) in pair.bob.published("commitment")[-1]
 
 

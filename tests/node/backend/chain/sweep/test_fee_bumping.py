@@ -288,7 +288,7 @@ async def test_the_child_of_a_large_commitment_may_exceed_bitcoinds_maxfeerate(r
         rig.bob.do(rig.bob.half, ev.Add(n, 10_000_000, bytes([n]) * 32, rig.height + 90, bytes(1366)))
     await rig.bench.until(lambda: rig.channel(rig.bob).local_commit.htlc_signatures[64 * 49 :])
     rig.bench.backend.channels.apply(
-        rig.bench.record(rig.bob), ev.ForceClose(1, "before they are failed back")
+        rig.bench.record(rig.bob), ev.StartForceClose(1, "before they are failed back")
     )
     await rig.ask("bump", channel_id=rig.id_of(rig.bob), feerate_per_kw=250_000)
     await rig.seen()
