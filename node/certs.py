@@ -90,7 +90,7 @@ def issue_member(
 def _role_of(place: Path, name: str) -> MemberRole:
     """The role in the member's current certificate, so that a renewal does not turn a backend into a frontend."""
     current = place / f"{name}.pem"
-    earlier = [each for each in _issued(place) if member_of(each).name == name]
+    earlier = [each for each in _read_issued(place) if member_of(each).name == name]
     if earlier and current.exists():
         return member_of(read_certificate(_read(current), str(current))).role
     newest = max(earlier, key=lambda each: each.not_valid_before_utc, default=None)
@@ -105,8 +105,8 @@ def revoke(
     """Revoke all certificates of a member. Then copy revoked.pem to every member."""
     place = place.expanduser()
     authority = _authority(place)
-    serials = _revoked(place, authority)
-    found = [each for each in _issued(place) if member_of(each).name == name]
+    serials = _read_revoked(place, authority)
+    found = [each for each in _read_issued(place) if member_of(each).name == name]
     if not found:
         raise Refused(f'nothing was issued to "{name}"; `lnnode certs show` lists who has a certificate')
     for certificate in found:
@@ -125,11 +125,11 @@ def show(place: Place = DEFAULT_PLACE) -> None:
         _line(read_certificate(_read(place / "shared.pem"), "shared.pem"), "good")
         return
     authority = _authority(place)
-    serials = _revoked(place, authority)
+    serials = _read_revoked(place, authority)
     issuer = read_certificate(authority.certificate, "authority.pem")
     typer.echo(f"authority until {issuer.not_valid_after_utc:%Y-%m-%d}")
     for certificate in sorted(
-        _issued(place), key=lambda each: (member_of(each).name, each.not_valid_before_utc)
+        _read_issued(place), key=lambda each: (member_of(each).name, each.not_valid_before_utc)
     ):
         since = serials.get(certificate.serial_number)
         expired = certificate.not_valid_after_utc < _now()
@@ -155,13 +155,13 @@ def _authority(place: Path) -> IssuedCertificate:
     return IssuedCertificate(_read(place / "authority.pem"), _read(place / "authority.key"))
 
 
-def _revoked(place: Path, authority: IssuedCertificate) -> dict[int, dt.datetime]:
+def _read_revoked(place: Path, authority: IssuedCertificate) -> dict[int, dt.datetime]:
     issuer = read_certificate(authority.certificate, "authority.pem")
     path = place / "revoked.pem"
     return read_revocations(_read(path), issuer, str(path))
 
 
-def _issued(place: Path) -> list[x509.Certificate]:
+def _read_issued(place: Path) -> list[x509.Certificate]:
     return [read_certificate(_read(path), str(path)) for path in (place / "issued").glob("*.pem")]
 
 

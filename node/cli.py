@@ -291,10 +291,10 @@ def _run(work: Work, *, is_steady: bool = True) -> None:
     except ImportError:
         runner = asyncio.Runner()
     with runner:
-        runner.run(_supervised(work, is_steady=is_steady))
+        runner.run(_supervise(work, is_steady=is_steady))
 
 
-async def _supervised(work: Work, *, is_steady: bool) -> None:
+async def _supervise(work: Work, *, is_steady: bool) -> None:
     stop = asyncio.Event()
     failures: list[BaseException] = []
 
@@ -336,7 +336,7 @@ async def _backend(
         _announce(ready="standby", link=settings.link_address)
     parts: list[Part] = []  # none yet: a standby is healthy and not ready
     servers = HttpServers(settings, runtime)
-    watched = await _watched(
+    watched = await _start_admin_listener(
         settings.admin,
         parts,
         lambda: _self_check(None if parts else settings, runtime, has_api=servers.has_api),
@@ -413,7 +413,7 @@ async def _frontend(settings: FrontendConfig, name: str, runtime: SystemRuntime,
 
     node = Frontend(runtime, settings, name, release(), host=HostMonitor.of(runtime, settings))
     parts = _of_frontend(node) if settings.admin else ()
-    async with await _watched(
+    async with await _start_admin_listener(
         settings.admin, parts, lambda: _self_check(settings, runtime, socks=node.socks)
     ):
         await node.start()
@@ -439,7 +439,7 @@ async def _standalone(
     servers.take_over(node.backend)
     place = settings.backend.admin
     parts = (*_of_backend(node.backend), *_of_frontend(node.frontend)) if place else ()
-    watched = await _watched(place, parts)
+    watched = await _start_admin_listener(place, parts)
     try:
         if await _unless(_start(node, servers), stop):
             if settings.backend.link_group_access:
@@ -458,7 +458,7 @@ async def _tower(settings: TowerConfig, runtime: SystemRuntime, stop: asyncio.Ev
 
     client, http = bitcoind_client(settings.bitcoind)
     tower = Tower(runtime, settings, client)
-    async with http, await _watched(settings.admin, [(tower.problems, tower.metrics)]):
+    async with http, await _start_admin_listener(settings.admin, [(tower.problems, tower.metrics)]):
         try:
             await tower.start()
             _announce(ready="tower", listen=tower.addresses[0], public_listen="".join(tower.addresses[1:]))
@@ -491,7 +491,7 @@ async def _self_check(
     return await answer(settings, runtime.now(), has_api=has_api, socks=socks)
 
 
-async def _watched(
+async def _start_admin_listener(
     address: str,
     parts: "Sequence[Part]",
     check: "Check | None" = None,

@@ -315,7 +315,7 @@ class NodeSettings:
     async def _ask_standbys(self, proposal: SettingsProposal) -> list[str]:
         """The names of those that agree. Raises Invalid if one objects."""
         await self.read_reports()
-        if self._awaited(proposal):
+        if self._awaited_standbys(proposal):
             self._journal.write(META.put, PROPOSAL, self._codec.encode(proposal))
             try:
                 await self._journal.stored()
@@ -324,7 +324,7 @@ class NodeSettings:
                     + VERDICT_TIMEOUT_S
                     + (TRIAL_TIMEOUT_S if proposal.backup else 0)
                 )
-                while self._runtime.monotonic() < end_s and self._awaited(proposal):
+                while self._runtime.monotonic() < end_s and self._awaited_standbys(proposal):
                     await asyncio.sleep(VERDICT_POLL_S)
                     await self.read_reports()
             finally:
@@ -337,7 +337,7 @@ class NodeSettings:
                 raise Invalid(report.objection)
         return [report.name for report in reports]
 
-    def _awaited(self, proposal: SettingsProposal) -> list[str]:
+    def _awaited_standbys(self, proposal: SettingsProposal) -> list[str]:
         return [
             name
             for name, standby in self.standbys.items()

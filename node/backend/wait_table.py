@@ -95,7 +95,7 @@ def _commitment_message(name: str) -> WaitRule:
     )
 
 
-def _bounded(
+def _bounded_rule(
     subject: str, awaited: str, deadline: WaitLimit | str, action: str, alarm: WaitLimit = _SOON
 ) -> WaitRule:
     """The action ends the wait, so the alarm shows a fault of this node."""
@@ -114,7 +114,7 @@ def _our_open(awaited: str) -> WaitRule:
         "Abandon the open; nothing was broadcast. The deadline counts from `open_channel`, and is "
         f"{WaitLimit(SALE_OPEN_S)} for a channel that the LSP sells."
     )
-    return _bounded("channel", awaited, WaitLimit(MINUTE_S), action)
+    return _bounded_rule("channel", awaited, WaitLimit(MINUTE_S), action)
 
 
 def _offline(subject: str, awaited: str, alarm: WaitLimit, remedy: str) -> WaitRule:
@@ -142,24 +142,24 @@ class WaitKind(Enum):
     ACCEPT_CHANNEL = _our_open("the peer's accept_channel")
     FUNDING_TX = _our_open("the wallet's funding transaction, or for other peers of its batch")
     FUNDING_SIGNED = _our_open("the peer's funding_signed")
-    FUNDING_PSBT = _bounded(
+    FUNDING_PSBT = _bounded_rule(
         "channel", "a signed PSBT", "`timeout_s` of `openpsbt`", "Abandon the open; nothing was broadcast."
     )
-    CHANNEL_ACCEPTOR = _bounded(
+    CHANNEL_ACCEPTOR = _bounded_rule(
         "channel",
         "the channel acceptor's decision",
         "`admission.acceptor_timeout_s`",
         "Refuse the open. If no acceptor is connected, follow `admission.without_acceptor`.",
     )
     # LND and our own `openpsbt` give a hardware wallet ten minutes
-    FUNDING_CREATED = _bounded(
+    FUNDING_CREATED = _bounded_rule(
         "channel",
         "the peer's funding_created",
         WaitLimit(15 * MINUTE_S),
         "Abandon the open; sooner if others need its slot of `channels.max_pending`.",
         _LATER,
     )
-    DUAL_FUNDING = _bounded(
+    DUAL_FUNDING = _bounded_rule(
         "channel",
         "the peer to negotiate and sign a dual-funded transaction",
         f"{WaitLimit(DUAL_FUNDING_S)}; {WaitLimit(STORED_DUAL_FUNDING_S)} after our `commitment_signed`, unless we "
@@ -230,13 +230,13 @@ class WaitKind(Enum):
     )
 
     # splicing
-    QUIESCENCE = _bounded(
+    QUIESCENCE = _bounded_rule(
         "channel",
         "the peer to finish negotiating a splice",
         WaitLimit(MINUTE_S),  # BOLT 2, quiescence
         "Abort the splice, or reconnect. Meanwhile payments wait, or take another channel.",
     )
-    SLOW_SPLICE = _bounded(
+    SLOW_SPLICE = _bounded_rule(
         "channel",
         "the peer to finish its splice, which takes long",
         WaitLimit(30 * MINUTE_S),
@@ -292,7 +292,7 @@ class WaitKind(Enum):
         alarm=_HALF_A_DAY,
         remedy="if it pays our wallet, `lnnode bump-tx {txid} FEERATE` speeds it up by CPFP",
     )
-    DEFERRED_FORCE_CLOSE = _bounded(
+    DEFERRED_FORCE_CLOSE = _bounded_rule(
         "channel",
         "the peer to confirm our channel state before a force close",
         f"{deadlines.DOUBT_BLOCKS} blocks after the backend's start",
@@ -337,7 +337,7 @@ class WaitKind(Enum):
     PERSISTENT_PEER = _offline(
         "peer", "a connection", _LATER, f"{_NEW_ADDRESS}; `lnnode disconnect {{peer}}` ends the dialling"
     )
-    DIAL = _bounded(
+    DIAL = _bounded_rule(
         "peer", "an answer to our dial", WaitLimit(20.0), "Give up this address. Through Tor, wait 120 s."
     )
 
@@ -350,7 +350,7 @@ class WaitKind(Enum):
         alarm=WaitLimit(15 * MINUTE_S),
         remedy=f"do not pay again, since it can still settle; {_SHOW_HTLCS}",
     )
-    MPP_PARTS = _bounded(
+    MPP_PARTS = _bounded_rule(
         "invoice",
         "the remaining MPP parts",
         f"{WaitLimit(MPP_TIMEOUT_S)} after the first part",
@@ -365,31 +365,31 @@ class WaitKind(Enum):
         alarm=_NEXT_BLOCK,
         remedy=_SHOW_HTLCS,
     )
-    INTERCEPTOR = _bounded(
+    INTERCEPTOR = _bounded_rule(
         "forward",
         "the HTLC interceptor's decision",
         f"{deadlines.LAST_CLAIM_BLOCKS} blocks before its expiry",
         "Fail it back.",
         _NEXT_BLOCK,
     )
-    INTERCEPTOR_RETURN = _bounded(
+    INTERCEPTOR_RETURN = _bounded_rule(
         "forward", "the HTLC interceptor to reconnect", WaitLimit(15.0), "Go on without an interceptor."
     )
-    HELD_FORWARD = _bounded("forward", "the LSP's client to connect", "`lsp.hold_s`", "Fail it back.")
+    HELD_FORWARD = _bounded_rule("forward", "the LSP's client to connect", "`lsp.hold_s`", "Fail it back.")
     # bLIP 52
-    JIT_PAYMENT = _bounded(
+    JIT_PAYMENT = _bounded_rule(
         "forward", "its other parts, the client, or its JIT channel", WaitLimit(90.0), "Fail it back."
     )
 
     # orders
-    ORDER_PAYMENT = _bounded(
+    ORDER_PAYMENT = _bounded_rule(
         "order",
         "its payment, or for its client to connect",
         "`lsp.valid_s`",
         "Let it expire, and refund a held payment.",
         _LATER,
     )
-    ORDER_FUNDING = _bounded(
+    ORDER_FUNDING = _bounded_rule(
         "order",
         "bitcoind to accept its funding",
         "`lsp.valid_s`",
@@ -403,7 +403,7 @@ class WaitKind(Enum):
         alarm=WaitLimit(15 * MINUTE_S),
         remedy="`lnnode htlcs` shows what the client {peer} has not answered, and the blocks that are left",
     )
-    ORDER_CLOSE = _bounded(
+    ORDER_CLOSE = _bounded_rule(
         "order",
         "the client to close the channel that it has not paid for",
         WaitLimit(blocks=144),

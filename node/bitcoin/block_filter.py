@@ -23,14 +23,14 @@ def matches(block_filter: bytes, block_hash: bytes, scripts: Collection[bytes]) 
         count, at = read_count(block_filter, 0)
     except IndexError:
         raise MalformedMessage("truncated block filter") from None
-    return not set(_hashed(block_hash, scripts, count)).isdisjoint(
+    return not set(_hash_scripts(block_hash, scripts, count)).isdisjoint(
         accumulate(_deltas(block_filter[at:], count))
     )
 
 
 def build(block_hash: bytes, scripts: Collection[bytes]) -> bytes:
     """The filter of these distinct scripts."""
-    values = sorted(_hashed(block_hash, scripts, len(scripts)))
+    values = sorted(_hash_scripts(block_hash, scripts, len(scripts)))
     deltas = (divmod(b - a, 1 << REMAINDER_BITS) for a, b in zip([0, *values], values, strict=False))
     bits = "".join(f"{'1' * quotient}0{remainder:0{REMAINDER_BITS}b}" for quotient, remainder in deltas)
     size = -(-len(bits) // 8)
@@ -48,7 +48,7 @@ def _deltas(coded: bytes, count: int) -> Iterator[int]:
         at = end
 
 
-def _hashed(block_hash: bytes, scripts: Collection[bytes], count: int) -> Iterator[int]:
+def _hash_scripts(block_hash: bytes, scripts: Collection[bytes], count: int) -> Iterator[int]:
     span = count * FALSE_POSITIVE_ONE_IN
     for size, alike in groupby(sorted(scripts, key=len), len):
         tail = bytes(7 - size % 8) + bytes([size % 256])
@@ -73,10 +73,10 @@ def _siphash(key: bytes, words: Words) -> Words:
 def _sip_rounds(v: list[Words], count: int) -> None:
     for a, b, by in ((0, 1, 13), (2, 3, 16), (0, 3, 21), (2, 1, 17)) * count:
         v[a] += v[b]
-        v[b] = _rotated(v[b], by) ^ v[a]
+        v[b] = _rotate_left(v[b], by) ^ v[a]
         if b == 1:
-            v[a] = _rotated(v[a], 32)
+            v[a] = _rotate_left(v[a], 32)
 
 
-def _rotated(words: Words, by: int) -> Words:
+def _rotate_left(words: Words, by: int) -> Words:
     return words << np.uint64(by) | words >> np.uint64(64 - by)

@@ -134,7 +134,7 @@ def build_commitment(
     assert total_msat == side.funding_sat * 1000, (
         "a commitment hands out what the channel holds, no more, no less"
     )
-    fixed = _fixed(side)
+    fixed = _static_data(side)
     outputs = _htlc_outputs(side, points, feerate_per_kw, htlcs) if htlcs else []
     holder_sat, other_sat = _payable_sat(side, feerate_per_kw, holder_msat, other_msat, len(outputs))
     delayed_script = p2wsh(to_local(points.revocation, side.to_self_delay, points.holder_delayed))
@@ -216,7 +216,7 @@ def signed_funding_spend(
 ) -> bytes:
     """A transaction whose one input is the funding output, with both signatures put in."""
     signatures = {side.holder_funding_point: holder_signature, side.other_funding_point: other_signature}
-    return with_witness(tx, 0, multisig_witness(_fixed(side).funding_script, signatures))
+    return with_witness(tx, 0, multisig_witness(_static_data(side).funding_script, signatures))
 
 
 def signed_htlc(
@@ -245,7 +245,7 @@ def holder_htlc_sighash(htlc: HtlcTransaction, side: CommitmentParams, amount_sa
 
 
 @lru_cache(maxsize=MAX_KNOWN_SIDES)
-def _fixed(side: CommitmentParams) -> _StaticCommitmentData:
+def _static_data(side: CommitmentParams) -> _StaticCommitmentData:
     remote = side.other_payment_basepoint
     outpoint = side.funding_txid + _pack_u32(side.funding_output_index)
     return _StaticCommitmentData(

@@ -62,7 +62,7 @@ def finalized(psbt: Any) -> bytes:
 
 def psbt_bytes(text: str) -> bytes:
     """From base64 or hex. Raises Invalid."""
-    return _decoded("".join(text.split()))
+    return _decode_hex_or_base64("".join(text.split()))
 
 
 def is_segwit(spend: TxIn) -> bool:
@@ -85,7 +85,7 @@ def signs_all(spend: TxIn) -> bool:
     return all(each[-1] == SIGHASH_ALL for each in signatures)
 
 
-def _decoded(text: str) -> bytes:
+def _decode_hex_or_base64(text: str) -> bytes:
     with suppress(ValueError):
         return bytes.fromhex(text)
     try:

@@ -123,7 +123,9 @@ def funding_spent(ch: Channel, event: events.FundingSpent, kind: str, number: in
     The peer's commitment in the mempool only stops new HTLCs, since it may be evicted. Ours ends the channel
     at once: one more update would revoke it.
     """
-    after, effects = _spent(replace(ch, spent=funding_spent_by(ch, kind, number, event)), kind, event)
+    after, effects = _on_funding_spent(
+        replace(ch, spent=funding_spent_by(ch, kind, number, event)), kind, event
+    )
     if kind == "local" and ch.phase not in ENDED:
         # The database does not know that we broadcast it. It is stale, although this channel's state is the last.
         after = replace(after, restart=replace(after.restart, grace_until_height=0))
@@ -145,7 +147,7 @@ def proves_data_loss(ch: Channel, kind: str, number: int) -> bool:
     return kind == "future" or (kind == "own_old" and number > ch.local_commit.number)
 
 
-def _spent(ch: Channel, kind: str, event: events.FundingSpent) -> tuple[Channel, Effects]:
+def _on_funding_spent(ch: Channel, kind: str, event: events.FundingSpent) -> tuple[Channel, Effects]:
     reason = f"the funding output was spent by a transaction of kind {kind}"
     if is_loss := bool(event.height) and kind in LOSSES:  # bolt5.general.unknown_spend
         reason += ": money of this channel may be lost"

@@ -129,8 +129,8 @@ def on_funding(ch: Channel, funding: Funding) -> Channel:
         local_commit=_same_number(ch.local_commit, local_commits),
         remote_commit=_same_number(ch.remote_commit, funding.remote_commits),
         remote_next=_same_number(ch.remote_next, funding.remote_commits),
-        local_view=_shifted(ch.local_view, local_sat, remote_sat),
-        remote_view=_shifted(ch.remote_view, local_sat, remote_sat),
+        local_view=_shift_balances(ch.local_view, local_sat, remote_sat),
+        remote_view=_shift_balances(ch.remote_view, local_sat, remote_sat),
         splicing=replace(
             ch.splicing,
             current=funding.splice,
@@ -146,7 +146,7 @@ def _same_number(commit: Commit | None, signed: tuple[Commit, ...]) -> Commit | 
     return next((each for each in signed if each.number == commit.number), replace(commit, txid=b""))
 
 
-def _shifted(view: CommitmentTotals, local_sat: int, remote_sat: int) -> CommitmentTotals:
+def _shift_balances(view: CommitmentTotals, local_sat: int, remote_sat: int) -> CommitmentTotals:
     return replace(
         view, local_msat=view.local_msat + local_sat * SAT, remote_msat=view.remote_msat + remote_sat * SAT
     )

@@ -250,7 +250,7 @@ def removal_message(ch: Channel, htlc: Htlc) -> Message:
 
 def receive_fulfill(ch: Channel, message: bolt2.UpdateFulfillHtlc) -> tuple[Channel, Effects]:
     """Report the preimage at once, without waiting for a commitment."""
-    htlc = _offered(ch, message.id)
+    htlc = _require_offered_htlc(ch, message.id)
     if sha256(message.payment_preimage) != htlc.payment_hash:  # bolt2.removal.preimage
         raise PeerFault(f"wrong preimage for HTLC {htlc.id}")
     resolution = FulfillResolution(message.payment_preimage)
@@ -275,7 +275,9 @@ def receive_fail(ch: Channel, message: bolt2.UpdateFailHtlc) -> tuple[Channel, E
     reason = message.reason[:MAX_REASON_SIZE]  # bolt4.errors.truncate
     if not _has_room(ch.offered, message.id, reason):
         reason = reason[:LARGE_SIZE]
-    htlc = replace(_offered(ch, message.id), attribution=_attribution(message) if reason else None)
+    htlc = replace(
+        _require_offered_htlc(ch, message.id), attribution=_attribution(message) if reason else None
+    )
     return _receive_removal(ch, htlc, FailResolution(reason)), ()
 
 
@@ -303,10 +305,10 @@ def receive_fail_malformed(ch: Channel, message: bolt2.UpdateFailMalformedHtlc) 
     if not message.failure_code & BADONION:  # bolt2.removal.badonion
         raise PeerFault("update_fail_malformed_htlc without BADONION")
     resolution = MalformedResolution(message.sha256_of_onion, message.failure_code)
-    return _receive_removal(ch, _offered(ch, message.id), resolution), ()
+    return _receive_removal(ch, _require_offered_htlc(ch, message.id), resolution), ()
 
 
-def _offered(ch: Channel, htlc_id: int) -> Htlc:
+def _require_offered_htlc(ch: Channel, htlc_id: int) -> Htlc:
     require_updating(ch)
     htlc = ch.offered.get(htlc_id)
     if htlc is None:  # bolt2.removal.id

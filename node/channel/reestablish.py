@@ -43,7 +43,7 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
     return after, dropped if after == silent else (StoreChannel(), *dropped)
 
 
-def _confirmed(ch: Channel) -> Channel:
+def _mark_state_confirmed(ch: Channel) -> Channel:
     """The peer's channel_reestablish agrees with our state."""
     return replace(ch, restart=replace(ch.restart, is_old_copy=False, grace_until_height=0))
 
@@ -202,10 +202,10 @@ def receive_reestablish(
     # Core Lightning would disconnect at a retransmitted signature for that fee update, on every connection
     resend_signature = _lacks_signature(ch, message) and not ch.skips_fee_update
     if ch.restart.deferred_close_reason:
-        return force_close(_confirmed(ch), keys, ch.restart.deferred_close_reason)
+        return force_close(_mark_state_confirmed(ch), keys, ch.restart.deferred_close_reason)
     was_kept = ch.restart.is_old_copy or _has_unsigned(ch)
     # the peer confirms the copy, so what is unsigned in it was never signed
-    ch, dropped = disconnected(_confirmed(ch)) if was_kept else (ch, ())
+    ch, dropped = disconnected(_mark_state_confirmed(ch)) if was_kept else (ch, ())
     is_first = message.next_commitment_number == 1 and ch.funded.local_commit.number == 0
     resend_ready = ch.ready.sent and is_first and not reconnection.is_about_splice(ch, message)
     ch, spliced = reconnection.resume(ch, message, keys)
@@ -219,7 +219,7 @@ def receive_reestablish(
     if ch.closing is not None and ch.closing.shutdown_sent:
         messages.append(shutdown_message(ch))  # bolt2.channel_reestablish.shutdown
     ch = skip_unsigned_fee_update(ch)
-    after, decisions = send_decisions(replace(_confirmed(ch), link=PeerConnectivity.ONLINE))
+    after, decisions = send_decisions(replace(_mark_state_confirmed(ch), link=PeerConnectivity.ONLINE))
     effects: list[Effect] = [*spliced, *(SendMessage(sent) for sent in messages + decisions)]
     if reconnection.wants_announcement(after, message):  # bolt2.channel_reestablish.announcement
         after, announced = resend_signatures(after, keys)

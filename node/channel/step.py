@@ -78,7 +78,7 @@ def _dual_step(
     ch: Channel, event: events.ChannelInput, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     result = dual.step(ch, event, keys, policy, partial(_step, keys=keys, policy=policy))
-    return _step(ch, event, keys, policy) if result is None else _followed(result, keys, policy)
+    return _step(ch, event, keys, policy) if result is None else _take_follow_up_steps(result, keys, policy)
 
 
 def _dual_settled(
@@ -90,7 +90,7 @@ def _dual_settled(
 ) -> tuple[Channel, Effects]:
     after, more = dual.settle(ch, event, keys)
     if after.funding is not ch.funding:  # another attempt has confirmed, and may be deep enough
-        after, more = _followed((after, more), keys, policy)
+        after, more = _take_follow_up_steps((after, more), keys, policy)
     return after, effects + more
 
 
@@ -133,9 +133,9 @@ def _step(
 ) -> tuple[Channel, Effects]:
     match event:
         case events.MessageReceived(message):
-            return _received(ch, message, keys, policy)
+            return _on_message(ch, message, keys, policy)
         case events.SignCommitment():
-            return _followed(sign(ch, keys), keys, policy)
+            return _take_follow_up_steps(sign(ch, keys), keys, policy)
         case events.Add():
             return normal.add(ch, event, policy)
         case events.Fulfill(htlc_id, preimage, is_short_keysend, attribution, payload):
@@ -168,9 +168,9 @@ def _step(
         case events.SessionHeld():
             return held(ch)
         case events.SessionAdopted():
-            return _followed(adopted(ch), keys, policy)
+            return _take_follow_up_steps(adopted(ch), keys, policy)
         case events.StartMutualClose():
-            return _followed(shutdown.shutdown(ch, event, keys), keys, policy)
+            return _take_follow_up_steps(shutdown.shutdown(ch, event, keys), keys, policy)
         case events.StartForceClose(command_id, reason):
             return _force_close(ch, keys, command_id, reason)
         case events.AbandonOpening(reason, told):
@@ -195,9 +195,9 @@ def _step(
         case events.RevocationLogLoaded(gone, commitment):
             return spends.revoked_found(ch, gone, commitment)
         case _ if isinstance(event, events.ChainEvent):
-            return _followed(_chain(ch, event, keys, policy), keys, policy)
+            return _take_follow_up_steps(_chain(ch, event, keys, policy), keys, policy)
         case _:
-            return _followed(_splice(ch, event, keys, policy), keys, policy)
+            return _take_follow_up_steps(_splice(ch, event, keys, policy), keys, policy)
 
 
 def _splice(
@@ -239,7 +239,7 @@ def _chain(
         after, more = on_chain.block(after, keys, policy)
         effects = more + effects  # a splice is broadcast before the commitment that spends it
     if ch.closing is not None and not ch.closing.local_script:
-        return _followed((after, effects), keys, policy)  # a wallet may be back
+        return _take_follow_up_steps((after, effects), keys, policy)  # a wallet may be back
     return after, effects
 
 
@@ -255,7 +255,7 @@ def _force_close(ch: Channel, keys: ChannelKeys, command_id: int, reason: str) -
     return after, (*effects, CommandReply(command_id))
 
 
-def _followed(
+def _take_follow_up_steps(
     result: tuple[Channel, Effects], keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     """Take the steps that an event may have unblocked: splicing, channel_ready, announcing and closing."""
@@ -270,7 +270,7 @@ def _followed(
     return ch, effects + more + closes
 
 
-def _received(
+def _on_message(
     ch: Channel, message: Message, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     is_usual = (
@@ -282,7 +282,7 @@ def _received(
         if reason := splicing.rejection_reason(ch, message):
             return warn(ch, reason)
         if isinstance(message, bolt2.CommitmentSigned):
-            return _followed(splicing.receive(ch, message, keys, policy), keys, policy)
+            return _take_follow_up_steps(splicing.receive(ch, message, keys, policy), keys, policy)
         if isinstance(message, bolt2.UpdateAddHtlc | bolt2.UpdateFee) and ch.is_stalled:
             return splicing.receive_while_stalled(ch, message, policy)
     match message:
@@ -297,7 +297,7 @@ def _received(
         case bolt2.UpdateFee():
             return normal.receive_update_fee(ch, message, policy)
         case _:
-            return _followed(_received_turn(ch, message, keys, policy), keys, policy)
+            return _take_follow_up_steps(_on_unblocking_message(ch, message, keys, policy), keys, policy)
 
 
 def _received_out_of_turn(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Channel, Effects] | None:
@@ -329,7 +329,7 @@ def _received_late(ch: Channel, message: Message, keys: ChannelKeys) -> tuple[Ch
             return ch, ()
 
 
-def _received_turn(
+def _on_unblocking_message(
     ch: Channel, message: Message, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     """Handle the messages that may unblock a further step of ours."""

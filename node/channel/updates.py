@@ -59,8 +59,8 @@ def advance(ch: Channel, turn: CommitmentStep) -> tuple[Channel, Effects]:
     """Advance the updates for this step, and return effects for those that became irrevocable."""
     moves: StateTransitions = turn.value
     number = ch.remote_next.number if ch.remote_next is not None else 0
-    all_offered, offered = _moved(ch.offered, moves.ours, number)
-    all_received, received = _moved(ch.received, moves.theirs, number)
+    all_offered, offered = _advance_htlcs(ch.offered, moves.ours, number)
+    all_received, received = _advance_htlcs(ch.received, moves.theirs, number)
     after = replace(
         ch,
         offered=all_offered,
@@ -128,7 +128,7 @@ def with_feerate(ch: Channel, feerates: dict[UpdateState, int]) -> Channel:
     return after
 
 
-def _moved(
+def _advance_htlcs(
     htlcs: dict[int, Htlc], moves: dict[UpdateState, UpdateState], number: int
 ) -> tuple[dict[int, Htlc], Moved]:
     """Return the remaining and the advanced HTLCs. `number` is the peer's new current commitment."""

@@ -28,7 +28,7 @@ def event_of(line: object) -> Event | None:
     return None if event == MissedEvents(0) else event
 
 
-def _silent(timeout_s: float | None) -> TimeoutError:
+def _timeout_error(timeout_s: float | None) -> TimeoutError:
     return TimeoutError(f"events: none came within timeout_s={timeout_s}")
 
 
@@ -62,7 +62,7 @@ class EventStream:
                 pass
         except ApiError as error:
             if isinstance(error.__cause__, TimeoutError) and self._deadline.left_s <= 0:
-                raise _silent(self._timeout_s) from None
+                raise _timeout_error(self._timeout_s) from None
             raise
         return event
 
@@ -101,7 +101,7 @@ class AsyncEventStream:
                 while (event := event_of(await anext(self._lines, None))) is None:
                     pass
         except TimeoutError:
-            raise _silent(self._timeout_s) from None
+            raise _timeout_error(self._timeout_s) from None
         return event
 
     async def aclose(self) -> None:

@@ -64,7 +64,7 @@ def attribute(shared_secret: bytes, hold_ms: int, downstream: bytes | None, pack
     words = np.frombuffer((downstream or _NO_DATA) + hold, _WORDS)[_UPSTREAM]
     macs = _hmacs(shared_secret, packet, _by_column(words[_ALL_COVERED].tobytes()))
     words[_OWN_ROW] = np.frombuffer(macs, _WORDS)[:: SHA256.digest_size // _WORD]
-    return _obfuscated(shared_secret, words.tobytes())
+    return _obfuscate(shared_secret, words.tobytes())
 
 
 def _hmacs(shared_secret: bytes, packet: bytes, covered: Iterable[bytes]) -> bytes:
@@ -91,7 +91,7 @@ def verify(
     for hop, secret in enumerate(secrets):
         if is_fulfill and hop == len(shared_secrets) - 1:
             packet = b""  # the payee's HMACs do not cover its own payload
-        data, packet = _obfuscated(secret, data), wrap_failure(secret, packet)
+        data, packet = _obfuscate(secret, data), wrap_failure(secret, packet)
         words, column = np.frombuffer(data + bytes(_WORD), _WORDS), MAX_HOPS - len(secrets) + hop
         expected = _hmacs(secret, packet, (words[_COVERED[column]].tobytes(),))[:_WORD]
         if not hmac.compare_digest(expected, words[_OWN_ROW][column].tobytes()):
@@ -101,5 +101,5 @@ def verify(
     return VerifiedAttribution(tuple(hold_times_ms))
 
 
-def _obfuscated(shared_secret: bytes, data: bytes) -> bytes:
+def _obfuscate(shared_secret: bytes, data: bytes) -> bytes:
     return xor_stream(onion_key(b"ammagext", shared_secret), data)

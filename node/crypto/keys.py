@@ -44,7 +44,7 @@ def is_valid_secret(secret: bytes) -> bool:
 def public_key(secret: bytes) -> bytes:
     point = _new(_POINT)
     _must(len(secret) == 32 and lib.secp256k1_ec_pubkey_create(_CONTEXT, point, secret))
-    return _serialized(point)
+    return _serialize_point(point)
 
 
 def verify(point: bytes, digest: bytes, signature: bytes) -> bool:
@@ -111,7 +111,7 @@ def recover(digest: bytes, signature: bytes) -> bytes | None:
     found = lib.secp256k1_ecdsa_recoverable_signature_parse_compact(
         _CONTEXT, parsed, signature, signature[64]
     ) and lib.secp256k1_ecdsa_recover(_CONTEXT, point, parsed, digest)
-    return _serialized(point) if found else None
+    return _serialize_point(point) if found else None
 
 
 def ecdh(secret: bytes, point: bytes) -> bytes:
@@ -129,28 +129,28 @@ def tweak_add_point(point: bytes, scalar: bytes) -> bytes:
     # libsecp256k1's own tweak multiplies the point by one on the way: an eighth slower, measured
     key, tweak = _parsed(point), _new(_POINT)
     _must(key is not None and len(scalar) == 32 and lib.secp256k1_ec_pubkey_create(_CONTEXT, tweak, scalar))
-    return _serialized(_sum(key, tweak))
+    return _serialize_point(_sum(key, tweak))
 
 
 def tweak_mul_point(point: bytes, scalar: bytes) -> bytes:
     """The product of a scalar and a point."""
-    return _serialized(_product(point, scalar))
+    return _serialize_point(_product(point, scalar))
 
 
 def add_points(a: bytes, b: bytes) -> bytes:
-    return _serialized(_sum(_parsed(a), _parsed(b)))
+    return _serialize_point(_sum(_parsed(a), _parsed(b)))
 
 
 def add_products(a: bytes, x: bytes, b: bytes, y: bytes) -> bytes:
     """The point x * a + y * b."""
-    return _serialized(_sum(_product(a, x), _product(b, y)))
+    return _serialize_point(_sum(_product(a, x), _product(b, y)))
 
 
 def add_product_and_public_key(a: bytes, x: bytes, secret: bytes) -> bytes:
     """The point x * a + secret * G. Multiplying G takes half the time of multiplying another point."""
     key = _new(_POINT)
     _must(len(secret) == 32 and lib.secp256k1_ec_pubkey_create(_CONTEXT, key, secret))
-    return _serialized(_sum(_product(a, x), key))
+    return _serialize_point(_sum(_product(a, x), key))
 
 
 def add_secrets(a: bytes, b: bytes) -> bytes:
@@ -192,7 +192,7 @@ def _sum(a: Any, b: Any) -> Any:
     return total
 
 
-def _serialized(point: Any) -> bytes:
+def _serialize_point(point: Any) -> bytes:
     out, size = _new(_BYTES_33), _new(_SIZE, 33)
     lib.secp256k1_ec_pubkey_serialize(_CONTEXT, out, size, point, lib.SECP256K1_EC_COMPRESSED)
     return bytes(_buffer(out))

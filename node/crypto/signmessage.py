@@ -13,7 +13,7 @@ INVOICE_PREFIXES = (b"lnbc", b"lntb", b"lnsb")  # of every network
 
 
 def sign_node_message(secret: bytes, text: str | bytes, *, single_hash: bool = False) -> str:
-    signature = sign_recoverable(secret, (sha256 if single_hash else hash256)(_prefixed(text)))
+    signature = sign_recoverable(secret, (sha256 if single_hash else hash256)(_add_prefix(text)))
     number = int.from_bytes(bytes([COMPRESSED + signature[64]]) + signature[:64], "big")
     return "".join(ZBASE32[number >> shift & 31] for shift in range(8 * SIZE - 5, -1, -5))
 
@@ -29,10 +29,10 @@ def recover_signer(text: str | bytes, signature: str) -> bytes | None:
     raw = number.to_bytes(SIZE, "big")
     if not 0 <= raw[0] - COMPRESSED <= 3:
         return None
-    return recover(hash256(_prefixed(text)), raw[1:] + bytes([raw[0] - COMPRESSED]))
+    return recover(hash256(_add_prefix(text)), raw[1:] + bytes([raw[0] - COMPRESSED]))
 
 
-def _prefixed(text: str | bytes) -> bytes:
+def _add_prefix(text: str | bytes) -> bytes:
     return PREFIX + (text.encode() if isinstance(text, str) else text)
 
 

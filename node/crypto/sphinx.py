@@ -86,7 +86,7 @@ def build(
         raise Refused("a route needs a hop")
     if not all(is_valid_point(node_id) for node_id, _ in hops):
         raise Refused("a hop's node id is not a point")
-    frames = [_framed(payload) for _, payload in hops]
+    frames = [_prefix_length(payload) for _, payload in hops]
     if sum(map(len, frames)) + _HMAC_LENGTH * len(frames) > size:
         raise Refused("the route's payloads do not fit into an onion")
     secrets = _shared_secrets(session_key, [node_id for node_id, _ in hops])
@@ -122,7 +122,7 @@ def _filler(streams: Sequence[bytes], frames: Sequence[bytes], size: int) -> byt
     return filler
 
 
-def _framed(payload: bytes) -> bytes:
+def _prefix_length(payload: bytes) -> bytes:
     """The payload behind its bigsize length."""
     length = len(payload)
     return (bytes((length,)) if length < 0xFD else b"\xfd" + length.to_bytes(2, "big")) + payload

@@ -287,7 +287,7 @@ class Frontend:
 
     def graph_current(self, sequence: int) -> None:
         self.gossip.snapshot_complete(sequence)
-        if self._wanted() and self._listener is None:
+        if self._accepts_new_peers() and self._listener is None:
             self.runtime.spawn(self._open_port(), "listen")
 
     def verdicts(self, verdicts: tuple[tuple[int, int], ...]) -> None:
@@ -334,7 +334,7 @@ class Frontend:
 
     async def _open_port(self) -> None:
         async with self._opening:
-            if self._listener is None and self._wanted() and self._config.listen:
+            if self._listener is None and self._accepts_new_peers() and self._config.listen:
                 listener = await self.runtime.listen(
                     self._config.listen, self._accept, share_port=self._share_port
                 )
@@ -344,14 +344,14 @@ class Frontend:
                         self._config.proxy_listen, self._accept_from_proxy, share_port=self._share_port
                     )
                 self._listener, self._proxy_listener = listener, proxied
-                if not self._wanted():  # the link was lost meanwhile
+                if not self._accepts_new_peers():  # the link was lost meanwhile
                     self._close_port()
                     return
                 log.info("listening", address=listener.address, proxy=proxied and proxied.address)
-        if self._wanted():
+        if self._accepts_new_peers():
             self.listening.set()
 
-    def _wanted(self) -> bool:
+    def _accepts_new_peers(self) -> bool:
         """Whether new peers may come in."""
         return self.gossip.current and self.draining is None and not self._outgoing.leaks
 

@@ -51,10 +51,10 @@ class StrangerQueue:
             del self._said[stranger]
         if (took_s := self._clock() - since_s) > 0:
             self._resting += 1
-            asyncio.get_running_loop().call_later(REST * took_s, self._rested)
+            asyncio.get_running_loop().call_later(REST * took_s, self._end_rest)
         self._go_on()
 
-    def _rested(self) -> None:
+    def _end_rest(self) -> None:
         self._resting -= 1
         self._go_on()
 

@@ -281,7 +281,7 @@ class BackendLink(asyncio.Protocol):
             case SessionAcks(acks):
                 for number, sequence in acks:
                     if connection := connections.get(number):
-                        self._acked(connection, sequence)
+                        self._on_ack(connection, sequence)
             case HandshakeAct(number, act, _):
                 if connection := connections.get(number):
                     connection.act(act)
@@ -299,7 +299,7 @@ class BackendLink(asyncio.Protocol):
             case SessionsAdopted(sessions):
                 for number, sequence in sessions:
                     if connection := connections.get(number):
-                        self._adopted(connection, sequence)
+                        self._on_adopted(connection, sequence)
             case BackendStopping(returns):
                 self._hold = returns
             case StartGossipSync(number):
@@ -355,16 +355,16 @@ class BackendLink(asyncio.Protocol):
                 self._control(part)
         self._control(self._handler.status())  # so that the backend does not dial through a draining frontend
 
-    def _adopted(self, connection: PeerConnection, sequence: int) -> None:
+    def _on_adopted(self, connection: PeerConnection, sequence: int) -> None:
         """Resume a held session: resend the peer's messages after `sequence` to the backend."""
         if not connection.suspended:
             raise MalformedMessage(f"session {connection.number} was not presented")
         connection.suspended = False
-        self._acked(connection, sequence)
+        self._on_ack(connection, sequence)
         for number, raw in connection.send_window.unacknowledged():
             self._write(frames.peer(connection.number, number, raw))
 
-    def _acked(self, connection: PeerConnection, sequence: int) -> None:
+    def _on_ack(self, connection: PeerConnection, sequence: int) -> None:
         connection.send_window.acked(sequence)
         if not connection.send_window.unacked_bytes:
             self._handler.queue.on_acknowledged(connection)

@@ -46,7 +46,7 @@ def encode_ids(short_channel_ids: Sequence[int]) -> bytes:
 
 def decode_ids(encoded: bytes) -> tuple[int, ...]:
     """The short_channel_ids in encoded_short_ids. Raises MalformedMessage, for compressed ones too."""
-    data = _uncompressed(encoded[:1], encoded[1:])
+    data = _require_uncompressed(encoded[:1], encoded[1:])
     if len(data) % ID_SIZE:
         raise MalformedMessage("encoded_short_ids holds no whole number of ids")
     return struct.unpack(f">{len(data) // ID_SIZE}Q", data)
@@ -54,7 +54,7 @@ def decode_ids(encoded: bytes) -> tuple[int, ...]:
 
 def decode_flags(flags: EncodedArray) -> list[int]:
     """The query flags, one bigsize each. Raises MalformedMessage."""
-    data = _uncompressed(bytes((flags.encoding_type,)), flags.encoded)
+    data = _require_uncompressed(bytes((flags.encoding_type,)), flags.encoded)
     found, offset = [], 0
     while offset < len(data):
         flag, offset = decode_bigsize(data, offset)
@@ -64,7 +64,7 @@ def decode_flags(flags: EncodedArray) -> list[int]:
 
 def decode_timestamps(timestamps: EncodedArray) -> tuple[int, ...]:
     """Two timestamps for each channel. Raises MalformedMessage."""
-    data = _uncompressed(bytes((timestamps.encoding_type,)), timestamps.encoded)
+    data = _require_uncompressed(bytes((timestamps.encoding_type,)), timestamps.encoded)
     return decode_pairs(data)
 
 
@@ -145,7 +145,7 @@ class _SharedIterator:
 
 def answer_ids(graph: NetworkGraph, query: QueryShortChannelIds) -> Iterator[bytes]:
     """Raw messages for the channels asked for, then reply_short_channel_ids_end. Raises MalformedMessage at once."""
-    asked = _asked(graph, query)
+    asked = _queried_ids(graph, query)
     ours = query.chain_hash == graph.chain_hash
     # bolt7.answers.end
     return _answers(graph, asked if ours else {}, ReplyShortChannelIdsEnd(query.chain_hash, int(ours)))
@@ -189,7 +189,7 @@ def matching(graph: NetworkGraph, wanted: GossipTimestampFilter) -> Iterator[byt
             yield node.announcement
 
 
-def _uncompressed(encoding: bytes, data: bytes) -> bytes:
+def _require_uncompressed(encoding: bytes, data: bytes) -> bytes:
     if encoding != b"\0":  # bolt7.queries.encoding
         raise MalformedMessage(f"unknown encoding {encoding.hex() or 'missing'}")
     return data
@@ -221,7 +221,7 @@ def _with_channels(
     return replace(reply, encoded_short_ids=encoded, timestamps=timestamps, checksums=checksums)
 
 
-def _asked(graph: NetworkGraph, query: QueryShortChannelIds) -> dict[int, int]:
+def _queried_ids(graph: NetworkGraph, query: QueryShortChannelIds) -> dict[int, int]:
     """The ids asked for that we know, each once, with its flags.
 
     Peers choose the ids, up to 8,000 in a message. Unknown ones cost only a lookup, and never become keys of

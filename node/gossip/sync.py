@@ -169,7 +169,7 @@ def _receive_range(
 ) -> tuple[GossipSync, tuple[Effect, ...]]:
     ids = queries.decode_ids(reply.encoded_short_ids)
     _check_reply(sync, ids)
-    wanted_ids, wanted_flags = _wanted(reply, ids, graph, now_s, has_gap=_has_gap(sync))
+    wanted_ids, wanted_flags = _ids_to_query(reply, ids, graph, now_s, has_gap=_has_gap(sync))
     sync = replace(
         sync,
         deadline_s=now_s + REPLY_TIMEOUT_S,
@@ -197,7 +197,7 @@ def _has_gap(sync: GossipSync) -> bool:
     return sync.synced_until_s is not None and sync.synced_until_s < sync.started_s - OVERLAP_S
 
 
-def _wanted(
+def _ids_to_query(
     reply: ReplyChannelRange, ids: tuple[int, ...], graph: NetworkGraph, now_s: float, *, has_gap: bool
 ) -> tuple[bytes, bytes]:
     """The short_channel_ids to query, and the query flags of each."""

@@ -71,7 +71,7 @@ def check(graph: NetworkGraph, raw: bytes, now_s: int) -> GossipVerdict:
         verdict = _update_novelty(graph, raw, now_s)
     else:
         verdict = _check_node(graph, raw, now_s)
-    return _signed(graph, raw, verdict)
+    return _check_signatures(graph, raw, verdict)
 
 
 def admit(
@@ -88,7 +88,7 @@ def admit(
         verdict = _admit_update(graph, raw, now_s)
     else:
         verdict = _node_novelty(graph, raw, now_s)
-    return _signed(graph, raw, verdict)
+    return _check_signatures(graph, raw, verdict)
 
 
 def assumed_funding(fields: gossip.ChannelAnnouncementFields, known_channels: int) -> AnnouncedOutput | None:
@@ -106,7 +106,7 @@ def is_signed_by(raw: bytes, node_id: bytes) -> bool:
     return verify(node_id, hash256(raw[gossip.SIGNATURE_END :]), raw[2 : gossip.SIGNATURE_END])
 
 
-def _signed(graph: NetworkGraph, raw: bytes, verdict: GossipVerdict) -> GossipVerdict:
+def _check_signatures(graph: NetworkGraph, raw: bytes, verdict: GossipVerdict) -> GossipVerdict:
     """Check the signatures of a message that is accepted so far. Other verdicts are returned unchanged."""
     if verdict is not GossipVerdict.ACCEPTED:
         return verdict

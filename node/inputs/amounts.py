@@ -83,7 +83,7 @@ def _number(number: str, suffix: str, scale: int, problem: str) -> Fraction:
     doubtful = "." if scale <= MSAT_PER["sat"] and suffix[:1] not in ("k", "K") else ","
     if (group := _ONE_GROUP.fullmatch(number)) and group[1] == doubtful:
         grouped, decimal = Fraction(number.replace(doubtful, "")), Fraction(number.replace(",", "."))
-        large, small = _spelled(grouped * scale), _spelled(decimal * scale)
+        large, small = _format_amount(grouped * scale), _format_amount(decimal * scale)
         raise Invalid(f"{problem} could mean {large} or {small}; write the one that you mean")
     if _PLAIN.fullmatch(number):
         return Fraction(number)
@@ -99,7 +99,7 @@ def _number(number: str, suffix: str, scale: int, problem: str) -> Fraction:
     raise Invalid(f"{problem} does not have its digits in groups of three; {FORMS}")
 
 
-def _spelled(msat: Fraction) -> str:
+def _format_amount(msat: Fraction) -> str:
     """Format an amount unambiguously."""
     if msat % MSAT_PER["sat"] == 0:
         return f"{int(msat) // MSAT_PER['sat']:,} sat"

@@ -58,7 +58,7 @@ def parse_mapping(text: str, source: str, example: str = "name: value") -> dict[
 
 def parse_yaml(text: str, source: str) -> Any:
     """Any one value. Raises Invalid, beginning with `source`."""
-    with _explained(text, source):
+    with _explaining_errors(text, source):
         loader = _YamlLoader(text)
         root = loader.root()
         return None if root is None else loader.value(root)
@@ -67,7 +67,7 @@ def parse_yaml(text: str, source: str) -> Any:
 def split_list(listed: str, source: str) -> list[str]:
     """The items of "A,B,C" as they are written; each may itself be a list or a mapping. Raises Invalid."""
     text = f"[{listed}]"
-    with _explained(text, source):
+    with _explaining_errors(text, source):
         root = _YamlLoader(text).root()
     if not isinstance(root, yaml.SequenceNode):
         return []
@@ -81,7 +81,7 @@ class _YamlError(Exception):
 
 
 @contextmanager
-def _explained(text: str, source: str) -> Iterator[None]:
+def _explaining_errors(text: str, source: str) -> Iterator[None]:
     def at(line: int, problem: str) -> Invalid:
         return Invalid(f"{source}, line {line}: {problem}" if "\n" in text else f"{source}: {problem}")
 

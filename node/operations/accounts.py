@@ -56,7 +56,7 @@ def statement(
     """As `activity`, after an opening balance, so that the rows add up to what the node owned at the period's end."""
     ledger = node.within(LEDGER_ANSWER_S).ledger()
     listed, wallet_msat, channels_msat = [], 0, 0
-    for row in _reconciled(_rows(node, ledger, period, 0, each_forward=each_forward), ledger, now_s):
+    for row in _reconcile(_rows(node, ledger, period, 0, each_forward=each_forward), ledger, now_s):
         if period.holds(row.time_s):
             listed.append(row)
         elif row.time_s < period.start_s:
@@ -68,7 +68,7 @@ def statement(
     return [opening] * bool(wallet_msat or channels_msat) + _in_order(listed)
 
 
-def _reconciled(rows: Iterator[StatementRow], ledger: LedgerInfo, now_s: float) -> Iterator[StatementRow]:
+def _reconcile(rows: Iterator[StatementRow], ledger: LedgerInfo, now_s: float) -> Iterator[StatementRow]:
     """Append an adjustment row for any channel balance that no record explains, so that it is never hidden."""
     unexplained_msat = ledger["channels_msat"]
     for row in rows:

@@ -551,7 +551,7 @@ def invoices(node: CommandClient, count: Count = SHOWN, as_json: AsJson = False)
             (
                 each["payment_hash"][:16],
                 time.strftime("%Y-%m-%d %H:%M", time.localtime(each["created_s"])),
-                _asked(each),
+                _format_invoice_amount(each),
                 format_sat(each["received_msat"] or each["held_msat"]),
                 "expired" if each["expired"] else each["state"],
                 purpose(each),
@@ -562,7 +562,7 @@ def invoices(node: CommandClient, count: Count = SHOWN, as_json: AsJson = False)
     )
 
 
-def _asked(received: InvoiceInfo) -> str:
+def _format_invoice_amount(received: InvoiceInfo) -> str:
     if received["amount_msat"] is None:
         return "-" if received["keysend"] else "any"
     return format_sat(received["amount_msat"])

@@ -52,11 +52,11 @@ class ResponsiveTable:
         return sorted(kept)
 
     def _line(self, row: Sequence[Text], kept: Sequence[int]) -> Text:
-        line = Text(GAP).join(self._padded(row[n], n) for n in kept)
+        line = Text(GAP).join(self._pad(row[n], n) for n in kept)
         line.rstrip()
         return line
 
-    def _padded(self, cell: Text, column: int) -> Text:
+    def _pad(self, cell: Text, column: int) -> Text:
         space = " " * (self._widths[column] - cell.cell_len)
         return Text.assemble(space, cell) if self._is_number[column] else Text.assemble(cell, space)
 

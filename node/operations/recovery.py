@@ -149,7 +149,7 @@ def recover(
     backups = _backups(backup, directory, has_words=has_words)
     follow = partial(_follow, backups=backups, peers=peer or (), birthday=birthday)
     if has_words and config is None and (found is None or load_backend(found).cluster.is_managed):
-        _set_up(_checked(words_file, backups), birthday, follow, setup)
+        _set_up(_read_seed_and_backups(words_file, backups), birthday, follow, setup)
         return
     if found is None:
         raise Refused(
@@ -157,7 +157,7 @@ def recover(
             "node here with --words"
         )
     _refuse_setup(setup, found)
-    if not has_words or _put_back(found, *_checked(words_file, backups), birthday):
+    if not has_words or _put_back(found, *_read_seed_and_backups(words_file, backups), birthday):
         follow(found)
 
 
@@ -189,7 +189,7 @@ def _refuse_setup(setup: dict[str, Any], config: Path) -> None:
         )
 
 
-def _checked(words_file: Path | None, backups: Sequence[Path]) -> tuple[bytes, bytes]:
+def _read_seed_and_backups(words_file: Path | None, backups: Sequence[Path]) -> tuple[bytes, bytes]:
     """Read the seed, and merge the backups that it decrypts, before anything is written."""
     from node.backend.store.identity import backup_secret  # noqa: PLC0415 - a frontend never needs it
     from node.crypto.derivation import node_secret  # noqa: PLC0415 - as above

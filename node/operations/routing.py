@@ -289,17 +289,17 @@ def _policy_cells(each: DefaultPolicy | PeerPolicy | ChannelPolicy, sources: Val
     is_disabled: bool | None = each.get("disabled")
     off = [f"{format_sat(off_msat)} sat" if off_msat else "", f"{off_ppm} ppm" if off_ppm else ""]
     return (
-        _shown(each.get("base_msat")),
+        _format_optional_amount(each.get("base_msat")),
         str(ppm),
         str(delta),
-        _shown(each.get("htlc_minimum_msat")),
-        _shown(each.get("htlc_maximum_msat")),
+        _format_optional_amount(each.get("htlc_minimum_msat")),
+        _format_optional_amount(each.get("htlc_maximum_msat")),
         " + ".join(filter(None, off)) or "-",
-        "; ".join(filter(None, (_switched(sources, is_disabled=is_disabled), _nearer(sources)))),
+        "; ".join(filter(None, (_describe_switch(sources, is_disabled=is_disabled), _nearer(sources)))),
     )
 
 
-def _switched(sources: ValueSources, *, is_disabled: bool | None) -> str:
+def _describe_switch(sources: ValueSources, *, is_disabled: bool | None) -> str:
     """Who has disabled or enabled forwarding. A peer's row has no sources, only what was set for it."""
     word = "disabled" if is_disabled else "enabled"
     if source := sources.get("disabled"):
@@ -319,5 +319,5 @@ def _nearer(sources: ValueSources) -> str:
     return "; ".join(f"{place}: {', '.join(names)}" for place, names in places.items() if names)
 
 
-def _shown(msat: int | None) -> str:
+def _format_optional_amount(msat: int | None) -> str:
     return "-" if msat is None else format_sat(msat)

@@ -82,7 +82,7 @@ def unlock(config: Config = None, passphrase_file: PassphraseFile = None) -> Non
         raise Refused(
             "this is for the backend that lnnode-backend.service runs, and needs root; use sudo, or start it by hand"
         )
-    secret = _given(passphrase_file, "Passphrase of the seed: ")
+    secret = _read_passphrase(passphrase_file, "Passphrase of the seed: ")
     if found.opened(secret) is None:
         raise Refused(f"{place.path}: this passphrase does not open it; try again")
     place.keep_until_reboot(secret)
@@ -97,16 +97,16 @@ def _place(config: Path | None) -> "SeedStorage":
     return SeedStorage(config)
 
 
-def _given(file: Path | None, prompt: str) -> str:
+def _read_passphrase(file: Path | None, prompt: str) -> str:
     if file is None and not sys.stdin.isatty():
         raise Invalid("--passphrase-file: is missing, and there is no terminal to ask at; name a file")
     return (seed_file.ask(prompt) if file is None else read_text(file)).strip()
 
 
 def _new_passphrase(file: Path | None) -> str:
-    passphrase = _given(file, "New passphrase: ")
+    passphrase = _read_passphrase(file, "New passphrase: ")
     if len(passphrase) < MIN_PASSPHRASE:
         raise Invalid(f"the passphrase has {len(passphrase)} characters; use at least {MIN_PASSPHRASE}")
-    if file is None and _given(None, "Repeat it: ") != passphrase:
+    if file is None and _read_passphrase(None, "Repeat it: ") != passphrase:
         raise Invalid("the two passphrases differ; nothing was changed")
     return passphrase

@@ -48,7 +48,7 @@ def stress(
         typer.echo("no channel to close")
         return
     typer.echo(
-        f"Force close of {_counted(seen['channels'], 'channel')} with {_counted(seen['htlcs'], 'HTLC')} at "
+        f"Force close of {_format_count(seen['channels'], 'channel')} with {_format_count(seen['htlcs'], 'HTLC')} at "
         f"{seen['feerate_per_kw'] / KW_PER_VBYTE:.4g} sat/vB. The wallet can pay {seen['wallet_sat']:,} sat.\n"
     )
     theirs, ours = _costs(seen["peers_close"]), _costs(seen["we_close"])
@@ -95,7 +95,7 @@ def _node_id(node: CommandClient, peer: str) -> str:
     return found.pop()
 
 
-def _counted(count: int, noun: str) -> str:
+def _format_count(count: int, noun: str) -> str:
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
@@ -103,7 +103,7 @@ def _advice(seen: StressForecast) -> Iterator[str]:
     outcomes = seen["peers_close"], seen["we_close"]
     if waiting := max(each["waiting_channels"] for each in outcomes):
         most_sat = max(each["waiting_fee_sat"] for each in outcomes)
-        yield f"{_counted(waiting, 'close')} without a deadline would wait for lower fees, and cost up to {most_sat:,} sat more."
+        yield f"{_format_count(waiting, 'close')} without a deadline would wait for lower fees, and cost up to {most_sat:,} sat more."
     if any(each["unavoidable_sat"] for each in outcomes):
         yield "No deposit saves dust, HTLCs worth less than their fee, or those of channels without anchors."
     if seen["deposit_sat"]:

@@ -166,12 +166,12 @@ def await_turn(node: CommandClient, wait_s: float) -> bool:
 
     if is_leader and (names := absent()):
         typer.echo(f"waiting for the standby {names}")
-        if names := _awaited(absent, wait_s):
+        if names := _wait_until_ready(absent, wait_s):
             raise Refused(
                 f"the standby {names} could not take over after {wait_s:g} s, so the leader was not restarted; start "
                 "it, `lnnode remove` it if it is gone, or add --force"
             )
-    if names := _awaited(older, min(wait_s, REPORT_S)):
+    if names := _wait_until_ready(older, min(wait_s, REPORT_S)):
         raise Refused(
             f"this backend was not restarted, since others come first: {names}; run `lnnode upgrade` on their hosts "
             "and then here again, or add --force"
@@ -183,7 +183,7 @@ def _is_older(version: str) -> bool:
     return version == OLDER or (version[:1].isdigit() and _number(version) < _number(release()))
 
 
-def _awaited(unready_reason: Callable[[], str], wait_s: float) -> str:
+def _wait_until_ready(unready_reason: Callable[[], str], wait_s: float) -> str:
     """Return why it is still not ready after this time, or an empty string."""
     clock = SystemRuntime(lambda *_: None).monotonic
     end_s = clock() + wait_s
@@ -219,6 +219,6 @@ def _restart(node: CommandClient, wait_s: float, *, is_forced: bool) -> None:
         except Refused as error:
             rest = ", ".join(later.name for later in services[number + 1 :]) or "none"
             raise FatalError(f"{error}; see `journalctl -u {each.name}`. Not restarted: {rest}") from error
-        if hands_over and (why := _awaited(lambda: _no_leader(node), wait_s)):
+        if hands_over and (why := _wait_until_ready(lambda: _no_leader(node), wait_s)):
             raise FatalError(f"no backend has taken over after {wait_s:g} s: {why}; see the standby's log")
         typer.echo(f"{each.name} runs {release()}")

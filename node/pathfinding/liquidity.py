@@ -69,17 +69,21 @@ class LiquidityScorer:
         for lesson in lessons:
             match lesson:
                 case LiquidityObservation(channel, amount_msat, True):
-                    self._passed(topology, channel.short_channel_id, channel.direction, amount_msat, now_s)
+                    self._record_success(
+                        topology, channel.short_channel_id, channel.direction, amount_msat, now_s
+                    )
                 case LiquidityObservation():
-                    self._lacked(topology, lesson, now_s)
+                    self._record_liquidity_failure(topology, lesson, now_s)
                 case SettledAmount(channel, amount_msat):
-                    self._passed(topology, channel.short_channel_id, channel.direction, amount_msat, now_s)
+                    self._record_success(
+                        topology, channel.short_channel_id, channel.direction, amount_msat, now_s
+                    )
                     self._move(channel.short_channel_id, channel.direction, amount_msat, now_s)
                     self._move(channel.short_channel_id, 1 - channel.direction, -amount_msat, now_s)
                 case ChannelOutage(channel, unreachable):
                     self.observe(channel.short_channel_id, channel.direction, 1, now_s, succeeded=False)
                     if unreachable is not None:
-                        self._missed(unreachable, now_s)
+                        self._record_unreachable_node(unreachable, now_s)
                 case NodeFailure(node_id):
                     self.nodes.put(node_id, self._node(node_id, now_s)._replace(offline=OFFLINE_AT_MOST))
                 case HoldTime(node_id, hold_s):
@@ -158,7 +162,7 @@ class LiquidityScorer:
     def online(self, node_id: bytes, now_s: float) -> float:
         return 1 - self._node(node_id, now_s).offline
 
-    def _passed(
+    def _record_success(
         self, topology: RoutingGraph, short_channel_id: int, direction: int, amount_msat: int, now_s: float
     ) -> None:
         self.observe(short_channel_id, direction, amount_msat, now_s, succeeded=True)
@@ -170,7 +174,9 @@ class LiquidityScorer:
             if known.moved_msat + amount_msat > topology.capacity_msat[edge]:  # it was refilled
                 self.balances.put(key, known._replace(moved_msat=0.0))
 
-    def _lacked(self, topology: RoutingGraph, seen: LiquidityObservation, now_s: float) -> None:
+    def _record_liquidity_failure(
+        self, topology: RoutingGraph, seen: LiquidityObservation, now_s: float
+    ) -> None:
         """Record a liquidity failure, also for parallel channels that are no dearer (BOLT 4, non-strict forwarding)."""
         short_channel_id, direction = seen.channel.short_channel_id, seen.channel.direction
         self.observe(short_channel_id, direction, seen.amount_msat + seen.held_msat, now_s, succeeded=False)
@@ -186,7 +192,7 @@ class LiquidityScorer:
             key, (lower - amount_msat, moved + amount_msat, now_s, upper - amount_msat, failed_s)
         )
 
-    def _missed(self, node_id: bytes, now_s: float) -> None:
+    def _record_unreachable_node(self, node_id: bytes, now_s: float) -> None:
         """Bayes: the node is offline, or this one channel is broken."""
         node = self._node(node_id, now_s)
         offline = node.offline / (node.offline + (1 - node.offline) * BROKEN)

@@ -201,9 +201,9 @@ class RoutePlanner:
             pieces.append((path, part_msat))
         for path, part_msat in pieces:
             self._reserve(path, part_msat, -1)
-        return [] if missing_msat else self._joined(pieces)
+        return [] if missing_msat else self._merge_equal_paths(pieces)
 
-    def _joined(self, pieces: Plan) -> Plan:
+    def _merge_equal_paths(self, pieces: Plan) -> Plan:
         parts: Plan = []
         for path, amount_msat in pieces:
             for at, (other, other_msat) in enumerate(parts):

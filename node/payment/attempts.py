@@ -44,16 +44,16 @@ def with_attempt(attempts: tuple[PaymentAttempt, ...], attempt: PaymentAttempt) 
 
 def offline_node(attempts: tuple[PaymentAttempt, ...]) -> bytes | None:
     """The node that the newest attempt could not reach, if it has been missed MAX_MISSES times in a row."""
-    node_id, misses = _missed(attempts[-1]), 0
+    node_id, misses = _unreachable_node(attempts[-1]), 0
     for attempt in reversed(attempts if node_id else ()):
         reached = attempt.route if attempt.failure is None else attempt.route[: attempt.failure.hop]
         if any(hop.node_id == node_id for hop in reached):
             break
-        misses += _missed(attempt) == node_id
+        misses += _unreachable_node(attempt) == node_id
     return node_id if misses >= MAX_MISSES else None
 
 
-def _missed(attempt: PaymentAttempt) -> bytes | None:
+def _unreachable_node(attempt: PaymentAttempt) -> bytes | None:
     failure = attempt.failure
     if (
         failure is None

@@ -50,7 +50,7 @@ def read(
         if peeled.next_onion is None:
             return _final(payload, data), None, BlindedHopInfo(path_id=data.path_id, is_alone=is_alone)
         path_key = next_path_key(keys, data)
-        onward, rounding_msat = _relayed(htlc, data)
+        onward, rounding_msat = _next_htlc(htlc, data)
         if data.next_node_id is None or data.next_node_id != public_key(node_secret):
             plain = HopPayload(
                 amt_to_forward=onward.amount_msat,
@@ -99,7 +99,7 @@ def _open(
     return payload, keys, data
 
 
-def _relayed(htlc: BlindedHtlc, data: EncryptedData) -> tuple[BlindedHtlc, int]:
+def _next_htlc(htlc: BlindedHtlc, data: EncryptedData) -> tuple[BlindedHtlc, int]:
     """The HTLC to offer next, and what rounding took from the fee."""
     relay = data.payment_relay
     if relay is None or (data.short_channel_id is None and data.next_node_id is None):  # bolt4.blinded.relay

@@ -137,7 +137,7 @@ def _analyze_payee_failure(
         is_final=bool(code & PERM) and not code & BADONION,  # bolt4.blame.payee
         channels=(last,) if useless else (),
         suspect=last if tampered else None,
-        observations=_passed(route, channels, len(route)),
+        observations=_success_observations(route, channels, len(route)),
         failure_code=ErrorCode.INCORRECT_PAYMENT_DETAILS if is_unknown else ErrorCode.PAYEE_REJECTED,
         onion_failure=_onion_failure(code, len(route)),
         message=message,
@@ -150,7 +150,7 @@ def _analyze_hop_failure(
     code = int.from_bytes(message[:_CODE_SIZE], "big")
     blamed = channels[index + 1]
     transient = bool(code & UPDATE) and not code & (PERM | NODE | BADONION) and code != ChannelDisabled.number
-    observations: tuple[Lesson, ...] = _passed(route, channels, index + 1)
+    observations: tuple[Lesson, ...] = _success_observations(route, channels, index + 1)
     if code == TemporaryChannelFailure.number:
         observations = (
             *observations,
@@ -180,7 +180,7 @@ def _onion_failure(code: int, hop: int) -> OnionFailure:
     return OnionFailure(FAILURES[code].name if code in FAILURES else "unknown", hop)
 
 
-def _passed(
+def _success_observations(
     route: Route, channels: tuple[ChannelDirection, ...], count: int
 ) -> tuple[LiquidityObservation, ...]:
     """Success observations for the first `count` channels."""

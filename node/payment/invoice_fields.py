@@ -97,13 +97,13 @@ def decode_fields(groups: list[int]) -> tuple[TaggedFields, bytes | None]:
         )
     paths = _blinded_paths(found, bits)
     fields = TaggedFields(
-        payment_hash=_required(_fixed(found, PAYMENT_HASH, HASH_SIZE), "payment hash"),
+        payment_hash=_require(_fixed_size_field(found, PAYMENT_HASH, HASH_SIZE), "payment hash"),
         # bolt11.reading.secret
         payment_secret=b""
         if paths
-        else _required(_fixed(found, PAYMENT_SECRET, HASH_SIZE), "payment secret"),
+        else _require(_fixed_size_field(found, PAYMENT_SECRET, HASH_SIZE), "payment secret"),
         description=_description(found),
-        description_hash=_fixed(found, DESCRIPTION_HASH, HASH_SIZE),
+        description_hash=_fixed_size_field(found, DESCRIPTION_HASH, HASH_SIZE),
         expiry_s=_number(found, EXPIRY, default=3600),
         # bolt11.reading.expiry
         min_final_cltv_expiry_delta=_number(found, MIN_FINAL_CLTV_EXPIRY_DELTA, default=18),
@@ -116,31 +116,31 @@ def decode_fields(groups: list[int]) -> tuple[TaggedFields, bytes | None]:
     # BOLT 11, tagged fields: exactly one of `d` and `h`
     if (fields.description is None) == (fields.description_hash is None):  # bolt11.reading.description
         raise MalformedMessage("an invoice has a description or the hash of one")
-    return fields, _fixed(found, NODE_ID, POINT_SIZE)
+    return fields, _fixed_size_field(found, NODE_ID, POINT_SIZE)
 
 
 def encode_fields(fields: TaggedFields) -> list[int]:
     """The groups of all fields; what has its default value is left out."""
-    out = [] if fields.blinded_paths else _tagged(PAYMENT_SECRET, _groups(fields.payment_secret))
-    out += _tagged(PAYMENT_HASH, _groups(fields.payment_hash))
+    out = [] if fields.blinded_paths else _tagged_field(PAYMENT_SECRET, _groups(fields.payment_secret))
+    out += _tagged_field(PAYMENT_HASH, _groups(fields.payment_hash))
     if fields.description is not None:
-        out += _tagged(DESCRIPTION, _groups(fields.description.encode()))
+        out += _tagged_field(DESCRIPTION, _groups(fields.description.encode()))
     if fields.description_hash is not None:
-        out += _tagged(DESCRIPTION_HASH, _groups(fields.description_hash))
+        out += _tagged_field(DESCRIPTION_HASH, _groups(fields.description_hash))
     if fields.payment_metadata is not None:
-        out += _tagged(PAYMENT_METADATA, _groups(fields.payment_metadata))
+        out += _tagged_field(PAYMENT_METADATA, _groups(fields.payment_metadata))
     if fields.expiry_s != 3600:
-        out += _tagged(EXPIRY, _minimal(fields.expiry_s))
+        out += _tagged_field(EXPIRY, _minimal(fields.expiry_s))
     if fields.min_final_cltv_expiry_delta != 18:
-        out += _tagged(MIN_FINAL_CLTV_EXPIRY_DELTA, _minimal(fields.min_final_cltv_expiry_delta))
+        out += _tagged_field(MIN_FINAL_CLTV_EXPIRY_DELTA, _minimal(fields.min_final_cltv_expiry_delta))
     for fallback in fields.fallbacks:
-        out += _tagged(FALLBACK, [fallback.version, *_groups(fallback.program)])
+        out += _tagged_field(FALLBACK, [fallback.version, *_groups(fallback.program)])
     for hint in fields.route_hints:
-        out += _tagged(ROUTE_HINT, _groups(b"".join(_hint_hop_bytes(hop) for hop in hint)))
+        out += _tagged_field(ROUTE_HINT, _groups(b"".join(_hint_hop_bytes(hop) for hop in hint)))
     for path in fields.blinded_paths:
-        out += _tagged(BLINDED_PATH, _groups(encode_path(path)))
+        out += _tagged_field(BLINDED_PATH, _groups(encode_path(path)))
     if fields.features.bits:  # bolt11.fields.no_features
-        out += _tagged(FEATURES, _minimal(fields.features.bits))
+        out += _tagged_field(FEATURES, _minimal(fields.features.bits))
     return out
 
 
@@ -168,7 +168,7 @@ def _split(groups: list[int]) -> Iterator[tuple[int, list[int]]]:
         yield tag, groups[start:offset]
 
 
-def _fixed(found: dict[int, list[list[int]]], tag: int, size: int) -> bytes | None:
+def _fixed_size_field(found: dict[int, list[list[int]]], tag: int, size: int) -> bytes | None:
     # BOLT 11's test vectors have these fields with other lengths beside a valid one, so those are skipped
     # bolt11.reading.length, bolt11.reading.first_hash
     good = next((data for data in found.get(tag, ()) if len(data) == size), None)
@@ -179,7 +179,7 @@ def _first_bytes(found: dict[int, list[list[int]]], tag: int) -> bytes | None:
     return _bytes(found[tag][0]) if tag in found else None
 
 
-def _required(value: T | None, name: str) -> T:
+def _require(value: T | None, name: str) -> T:
     if value is None:
         raise MalformedMessage(f"no {name}")
     return value
@@ -262,7 +262,7 @@ def _hint_hop_bytes(hop: Bolt11RouteHintHop) -> bytes:
     )
 
 
-def _tagged(tag: int, data: list[int]) -> list[int]:
+def _tagged_field(tag: int, data: list[int]) -> list[int]:
     if len(data) > MAX_FIELD_SIZE:
         raise Invalid(
             "description: a field of an invoice holds at most 639 bytes; shorten it, or use description_hash"

@@ -55,7 +55,7 @@ def open_message(node_secret: bytes, message: OnionMessage) -> ReceivedOnionMess
     peeled = sphinx.peel(unblinded.onion_secret, packet, b"", max(0, len(packet) - sphinx.ENVELOPE_LENGTH))
     records = split_tlvs(peeled.payload)
     contents = [record for record in records if record[0] >= FIRST_CONTENT_TYPE]
-    payload = decode_tlvs(OnionMessagePayload, _joined(records[: len(records) - len(contents)]))
+    payload = decode_tlvs(OnionMessagePayload, _encode_records(records[: len(records) - len(contents)]))
     data = open_hop(unblinded, payload.encrypted_recipient_data or b"")  # bolt4.messages.features
     if peeled.next_onion is not None:
         if len(records) > 1 or data.path_id is not None:  # bolt4.messages.relayed_fields
@@ -106,7 +106,7 @@ def build_message(
         *(
             encode_tlvs(OnionMessagePayload(encrypted_recipient_data=each)) for each in relays
         ),  # bolt4.messages.written
-        _joined(sorted([*split_tlvs(final), (number, content)])),
+        _encode_records(sorted([*split_tlvs(final), (number, content)])),
     ]
     size = sum(len(payload) + HOP_OVERHEAD for payload in payloads)
     length = next((each for each in PAYLOADS_LENGTHS if size <= each), None)
@@ -121,5 +121,5 @@ def _hops(nodes: Sequence[bytes], last: EncryptedData) -> list[tuple[bytes, Encr
     return [*((one, EncryptedData(next_node_id=after)) for one, after in pairwise(nodes)), (nodes[-1], last)]
 
 
-def _joined(records: Sequence[tuple[int, bytes]]) -> bytes:
+def _encode_records(records: Sequence[tuple[int, bytes]]) -> bytes:
     return b"".join(encode_bigsize(number) + encode_bigsize(len(value)) + value for number, value in records)

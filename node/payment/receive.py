@@ -206,15 +206,15 @@ def _receive(payment: IncomingPayment, event: PartArrived) -> Step:
     known = any(part.key == event.htlc.key for part in payment.parts)
     if payment.preimage is not None:
         # An HTLC of the claimed set is settled again. Any other fails as unknown, which BOLT 4 allows.
-        return payment, (SettleHtlc(event.htlc.key, payment.preimage) if known else _unknown(event),)
+        return payment, (SettleHtlc(event.htlc.key, payment.preimage) if known else _fail_as_unknown(event),)
     if known:
         return payment, ()
     if payment.phase is not IncomingPhase.OPEN:
-        return payment, (_unknown(event),)
+        return payment, (_fail_as_unknown(event),)
     if payment.promise is None:
         return _receive_keysend(payment, event)
     if not _matches_invoice(payment.promise, event):
-        return payment, (_unknown(event),)
+        return payment, (_fail_as_unknown(event),)
     return _join(payment, payment.promise, event)
 
 
@@ -242,7 +242,7 @@ def _join(payment: IncomingPayment, promise: InvoiceParams, event: PartArrived) 
     if payment.parts and data.total_msat != payment.total_msat:  # bolt4.set.totals
         # BOLT 4, basic multi-part payments: one total for all, or the whole set fails
         after, failed = _drop_set(payment, lambda part: _details(part.amount_msat, event.height))
-        return after, (*failed, _unknown(event))
+        return after, (*failed, _fail_as_unknown(event))
     release_height = event.htlc.cltv_expiry - LAST_CLAIM_BLOCKS
     joined = replace(
         payment,
@@ -271,7 +271,7 @@ def _receive_keysend(payment: IncomingPayment, event: PartArrived) -> Step:
         or (data is not None and data.total_msat != amount_msat)  # bolt4.final.total
         or event.htlc.cltv_expiry < event.height + MIN_KEYSEND_BLOCKS
     ):
-        return payment, (_unknown(event),)  # bolt4.final.unknown
+        return payment, (_fail_as_unknown(event),)  # bolt4.final.unknown
     is_short = event.htlc.cltv_expiry < event.height + MIN_FINAL_BLOCKS
     return _claim(replace(payment, parts=(_part(event),)), preimage, keysend=True, is_short=is_short)
 
@@ -375,7 +375,7 @@ def _drop_set(payment: IncomingPayment, why: Callable[[IncomingPart], FailureMes
     return replace(payment, parts=(), total_msat=0, deadline_s=None, release_height=None), failed
 
 
-def _unknown(event: PartArrived) -> FailHtlc:
+def _fail_as_unknown(event: PartArrived) -> FailHtlc:
     return fail_htlc(event.htlc.key, event.shared_secret, _details(event.htlc.amount_msat, event.height))
 
 

@@ -161,7 +161,7 @@ def peel(htlc: IncomingHtlc, node_secret: bytes) -> DecodedOnion | FailDecision 
     if payload.encrypted_recipient_data is None and payload.current_path_key is None:
         return DecodedOnion(payload, peeled.next_onion, peeled.shared_secret, records)
     try:
-        return _unblinded(htlc, peeled, None, node_secret)
+        return _decode_blinded_onion(htlc, peeled, None, node_secret)
     except MalformedMessage:
         return _fail(peeled.shared_secret, InvalidOnionBlinding(sha256(htlc.onion)))  # bolt4.blinded.refused
 
@@ -172,14 +172,14 @@ def _peel_inside(
     """Past the introduction node, the onion is for our blinded node id."""
     try:
         keys = unblind(node_secret, path_key)  # bolt2.update_add_htlc.path_key
-        return _unblinded(
+        return _decode_blinded_onion(
             htlc, sphinx.peel(keys.onion_secret, htlc.onion, htlc.payment_hash), keys, node_secret
         )
     except MalformedMessage:
         return FailMalformedDecision(sha256(htlc.onion), INVALID_ONION_BLINDING)  # bolt4.blinded.refused
 
 
-def _unblinded(
+def _decode_blinded_onion(
     htlc: IncomingHtlc, peeled: sphinx.PeeledLayer, keys: BlindedHopKeys | None, node_secret: bytes
 ) -> DecodedOnion:
     received = blinded_htlc.BlindedHtlc(htlc.amount_msat, htlc.cltv_expiry, htlc.payment_hash)

@@ -67,7 +67,7 @@ def invoice_text(text: str, field: str = "bolt11") -> str:
 
 def onchain_address(text: str, amount_sat: int | None = None, field: str = "address") -> str:
     """The address in `text`, not yet decoded. Raises Invalid, also if a URI asks for other than `amount_sat`."""
-    address = _cleaned(text, field)
+    address = _clean(text, field)
     if address.lower().startswith("bitcoin:"):
         address, parameters = _split_uri(address, field)
         address = address or parameters.get("bc") or parameters.get("tb") or parameters.get("bcrt") or ""
@@ -85,7 +85,7 @@ def onchain_address(text: str, amount_sat: int | None = None, field: str = "addr
 
 def peer_text(text: str, field: str = "node_id") -> str:
     """NODE_ID or NODE_ID@HOST:PORT as pasted, with the id in lower case and not yet decoded. Raises Invalid."""
-    bare = _SCHEME.sub("", _cleaned(text, field))
+    bare = _SCHEME.sub("", _clean(text, field))
     node_id, _, address = bare.partition("@")
     if re.fullmatch("[0-9a-fA-F]+", node_id):
         if address:
@@ -101,7 +101,7 @@ def peer_text(text: str, field: str = "node_id") -> str:
 
 def unwrapped(text: str, field: str, keys: tuple[str, ...] = ("lightning", "lno")) -> tuple[str, int]:
     """The bare request, and the msat that a URI around it asks for, or 0. Of a URI's `keys`, the first counts."""
-    bare = _SCHEME.sub("", _cleaned(text, field))
+    bare = _SCHEME.sub("", _clean(text, field))
     if not bare.lower().startswith("bitcoin:"):
         return bare, 0
     address, parameters = _split_uri(bare, field)
@@ -125,7 +125,7 @@ def _unwrap(text: str, field: str) -> tuple[str, int]:
     )
 
 
-def _cleaned(text: str, field: str) -> str:
+def _clean(text: str, field: str) -> str:
     if len(text) > MAX_CHARACTERS:
         raise Invalid(f"{field}: has {len(text):,} characters, and the limit is {MAX_CHARACTERS:,}")
     return _INVISIBLE.sub("", text).strip(_ENCLOSING)

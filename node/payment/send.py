@@ -398,11 +398,11 @@ def step(payment: OutgoingPayment, event: SendEvent) -> Step:
         case CancelPayment():
             return _end(_give_up(payment, "cancelled", ErrorCode.CANCELLED))
         case PartFulfilled():
-            return _fulfilled(payment, event)
+            return _on_part_fulfilled(payment, event)
         case ForceClosedPartFulfilled():
             return _closed_part_fulfilled(payment, event)
         case PartFailed():
-            return _failed(payment, event)
+            return _on_part_failed(payment, event)
         case CheckDeadline(now_s=now_s):
             return _end(_time_out(payment)) if now_s >= payment.deadline_s else (payment, ())
         case _:
@@ -656,7 +656,7 @@ def _add_part(
     return replace(payment, parts=(*payment.parts, part), sent_parts=part_id + 1), send
 
 
-def _fulfilled(payment: OutgoingPayment, event: PartFulfilled) -> Step:
+def _on_part_fulfilled(payment: OutgoingPayment, event: PartFulfilled) -> Step:
     assert sha256(event.preimage) == payment.payment_hash, "the channel lets no other through"
     payment, part = _take(payment, event.part_id)
     if part is None:
@@ -706,7 +706,7 @@ def _settle(payment: OutgoingPayment, part: OutgoingPart | ForceClosedPart, prei
     )
 
 
-def _failed(payment: OutgoingPayment, event: PartFailed) -> Step:
+def _on_part_failed(payment: OutgoingPayment, event: PartFailed) -> Step:
     payment, part = _take(payment, event.part_id)
     if part is None:
         return payment, ()

@@ -27,7 +27,7 @@ def with_usable_paths(payment: OutgoingPayment, node_secret: bytes, names: ScidR
     reasons = []
     for number, given in enumerate(payment.blinded_paths[:MAX_PATHS], 1):
         try:
-            path = _entered(payment, given, node_secret, names)
+            path = _resolve_entry(payment, given, node_secret, names)
             _check_pay_info(payment, path)
         except Refused as error:
             reasons.append(f"path {number}: {error}")
@@ -41,7 +41,7 @@ def with_usable_paths(payment: OutgoingPayment, node_secret: bytes, names: ScidR
     return replace(payment, blinded_paths=tuple(usable.values()))
 
 
-def _entered(
+def _resolve_entry(
     payment: OutgoingPayment, given: BlindedPaymentPath, node_secret: bytes, names: ScidResolver
 ) -> BlindedPaymentPath:
     if not is_valid(given.path):

@@ -118,10 +118,10 @@ def _static(secret: bytes) -> KeyPair:
 @lru_cache(maxsize=MAX_STATIC_KEYS)
 def _awaiting(static_secret: bytes) -> Any:
     """The initial Noise state of all handshakes of this responder. Copy it before use."""
-    return _begun(_static(static_secret), None)
+    return _initial_noise_state(_static(static_secret), None)
 
 
-def _begun(static: KeyPair, remote_static: KeyPair | None) -> Any:
+def _initial_noise_state(static: KeyPair, remote_static: KeyPair | None) -> Any:
     """The Noise state before act one: the initiator's if `remote_static` is given, else the responder's."""
     noise: Any = _twin(_PROTOCOL)
     noise.prologue = PROLOGUE
@@ -131,7 +131,7 @@ def _begun(static: KeyPair, remote_static: KeyPair | None) -> Any:
     return noise
 
 
-def _copied(state: Any) -> Any:
+def _copy_noise_state(state: Any) -> Any:
     """Copy the parts of a Noise state that a handshake mutates."""
     noise = _twin(state)
     noise.handshake_state = handshake = _twin(state.handshake_state)
@@ -156,7 +156,9 @@ class HandshakeInitiator(_Handshake):
     wanted = ACT_TWO_SIZE
 
     def __init__(self, static_secret: bytes, ephemeral_secret: bytes, remote_static: bytes) -> None:
-        super().__init__(_begun(_static(static_secret), KeyPair.from_public_bytes(remote_static)))
+        super().__init__(
+            _initial_noise_state(_static(static_secret), KeyPair.from_public_bytes(remote_static))
+        )
         self._noise.handshake_state.e = KeyPair.from_secret(ephemeral_secret)
 
     def act_one(self) -> bytes:
@@ -179,7 +181,7 @@ class HandshakeResponder(_Handshake):
     __slots__ = ("_ephemeral_secret",)
 
     def __init__(self, static_secret: bytes, ephemeral_secret: bytes) -> None:
-        super().__init__(_copied(_awaiting(static_secret)))
+        super().__init__(_copy_noise_state(_awaiting(static_secret)))
         self._ephemeral_secret = ephemeral_secret
 
     def act_one(self, message: bytes) -> bytes:

@@ -91,19 +91,19 @@ def _line(line: bytes) -> str:
         raise MalformedMessage("a PROXY line without addresses") from error
     if not all(_PORT.fullmatch(word) and int(word) <= 65_535 for word in words[4:]):
         raise MalformedMessage("a PROXY line without ports")
-    return _joined(source, int(words[4]))
+    return _format_address(source, int(words[4]))
 
 
 def _addresses(family: int, body: bytes) -> str:
     """The source address of a version 2 header. The TLVs after the addresses are ignored."""
     if family == _INET:
-        return _joined(IPv4Address(body[:4]), int.from_bytes(body[8:10], "big"))
+        return _format_address(IPv4Address(body[:4]), int.from_bytes(body[8:10], "big"))
     if family == _INET6:
-        return _joined(IPv6Address(body[:16]), int.from_bytes(body[32:34], "big"))
+        return _format_address(IPv6Address(body[:16]), int.from_bytes(body[32:34], "big"))
     return ""  # a Unix socket, or an unknown family
 
 
-def _joined(ip: ipaddress.IPv4Address | ipaddress.IPv6Address, port: int) -> str:
+def _format_address(ip: ipaddress.IPv4Address | ipaddress.IPv6Address, port: int) -> str:
     if ip.version == 6 and ip.ipv4_mapped is not None:
         ip = ip.ipv4_mapped
     return f"[{ip}]:{port}" if ip.version == 6 else f"{ip}:{port}"

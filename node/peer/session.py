@@ -170,7 +170,7 @@ class PeerSession:
 
     def _receive_first(self, message: bytes) -> None:
         if message_type(message) != bolt1.Init.number:
-            raise SessionFault("init_expected", f"init must come first, not {_described(message)}")
+            raise SessionFault("init_expected", f"init must come first, not {_describe_message(message)}")
         init = decode_as(bolt1.Init, message)
         features = _compatible_features(init, self._rules.features)
         _check_networks(init.networks, self._rules.chain_hash)
@@ -257,7 +257,7 @@ def _check_networks(networks: bytes | None, chain_hash: bytes) -> None:
         raise SessionFault("networks", "no chain in common")
 
 
-def _described(message: bytes) -> str:
+def _describe_message(message: bytes) -> str:
     number = message_type(message)
     if number in (bolt1.Error.number, bolt1.Warning.number):
         return f"{notice(message)!r}"

@@ -59,7 +59,7 @@ def call(
     """The answer. Raises ApiError, whose cause is the socket's error if there was one."""
     path, body = request(name, arguments)
     try:
-        with _sent(endpoint, path, body, answer_s) as (_, response):
+        with _send_request(endpoint, path, body, answer_s) as (_, response):
             check_not_streamed(path, response.headers.get_content_type())
             return _answer(endpoint, response, max_bytes)
     except FAILURES as error:
@@ -71,7 +71,7 @@ def lines(
 ) -> Generator[Any]:
     """A stream, until the node ends it. `silence_s()` is how long to wait for the next line. Raises ApiError."""
     try:
-        with _sent(endpoint, *request(name, arguments), ANSWER_S) as (sock, response):
+        with _send_request(endpoint, *request(name, arguments), ANSWER_S) as (sock, response):
             if response.status != OK:
                 _answer(endpoint, response, MAX_LINE_BYTES)
             while line := response.readline(MAX_LINE_BYTES):
@@ -119,7 +119,7 @@ class BlockingFailoverClient:
 
 
 @contextmanager
-def _sent(
+def _send_request(
     endpoint: ApiEndpoint, path: str, body: bytes, timeout_s: float
 ) -> Iterator[tuple[socket.socket, http.client.HTTPResponse]]:
     with closing(connection_to(endpoint, min(timeout_s, endpoint.connect_s or timeout_s))) as connection:

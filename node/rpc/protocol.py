@@ -87,11 +87,11 @@ class ApiEndpoint:
             self._stamp, self._tls = stamp, _context(self._authority)
 
     def unreachable(self, error: BaseException) -> Unreachable:
-        return Unreachable(f"{self.address}: {_described(error)}")
+        return Unreachable(f"{self.address}: {_describe_error(error)}")
 
     def unanswered(self, path: str, error: BaseException) -> OutcomeUnknown:
         return OutcomeUnknown(
-            f"{self.address}: {_described(error)}; `{path[1:]}` got no answer and may still take effect, "
+            f"{self.address}: {_describe_error(error)}; `{path[1:]}` got no answer and may still take effect, "
             "so check before you repeat it"
         )
 
@@ -148,5 +148,5 @@ def _context(authority: Path) -> ssl.SSLContext:
     return context
 
 
-def _described(error: BaseException) -> str:
+def _describe_error(error: BaseException) -> str:
     return str(error) or ("timed out" if isinstance(error, TimeoutError) else type(error).__name__)

@@ -69,7 +69,7 @@ class PostgresConnection(psycopg.Connection[TupleRow]):
     def wait(self, gen: Generator[Any, Any, T], *args: Any, **kwargs: Any) -> T:
         """Every exchange of psycopg with the server goes through here."""
         try:
-            return super().wait(self._timed(gen), *args, **kwargs)
+            return super().wait(self._enforce_deadlines(gen), *args, **kwargs)
         except PostgresStalled as error:
             self.failure = error
             self.close()
@@ -79,7 +79,7 @@ class PostgresConnection(psycopg.Connection[TupleRow]):
                 gen.close()
             raise
 
-    def _timed(self, gen: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
+    def _enforce_deadlines(self, gen: Generator[Any, Any, T]) -> Generator[Any, Any, T]:
         """Enforce the deadlines. Psycopg resumes this ten times a second, with a false value if the socket is
         not ready.
         """
@@ -169,7 +169,7 @@ def why_unreachable(url: str, name: str, timeout_s: float) -> str:
         except PostgresMisconfigured:
             return ""
         except PostgresStalled:
-            return f"{_named(host)}: no connection within {timeout_s:g} s"
+            return f"{_format_host(host)}: no connection within {timeout_s:g} s"
         except psycopg.Error as error:
             return text_of(error)
         return ""
@@ -197,7 +197,7 @@ def _connect_in_time(host: Host, name: str, is_abandoned: Callable[[], bool]) ->
     while not futures.wait([made], POLL_S).done:
         if is_abandoned() or since_boot_s() > end_s:
             made.add_done_callback(_discard)
-            raise PostgresStalled(f"{_named(host)}: no connection within {MAX_CONNECT_S:g} s")
+            raise PostgresStalled(f"{_format_host(host)}: no connection within {MAX_CONNECT_S:g} s")
     return made.result()
 
 
@@ -213,9 +213,9 @@ def _connect(host: Host, name: str) -> PostgresConnection:
     try:
         db = PostgresConnection.connect(conninfo, autocommit=True)
     except psycopg.errors.ConnectionTimeout:
-        raise PostgresStalled(f"{_named(host)}: no connection within {CONNECT_TIMEOUT_S} s") from None
+        raise PostgresStalled(f"{_format_host(host)}: no connection within {CONNECT_TIMEOUT_S} s") from None
     except UnicodeError:
-        raise PostgresMisconfigured(f"{_named(host)}: is no host name") from None
+        raise PostgresMisconfigured(f"{_format_host(host)}: is no host name") from None
     except psycopg.OperationalError as error:
         if not FULL.search(str(error)) and pq.PGconn.ping(conninfo.encode()) == pq.Ping.OK:
             raise PostgresMisconfigured(str(error)) from None
@@ -227,7 +227,7 @@ def _connect(host: Host, name: str) -> PostgresConnection:
     db = PostgresConnection.connect(conninfo, autocommit=True, target_session_attrs="read-write")
     if _set_up_if_primary(db):
         return db
-    raise psycopg.OperationalError(f"{_named(host)}: is read-only, not a primary")
+    raise psycopg.OperationalError(f"{_format_host(host)}: is read-only, not a primary")
 
 
 def _set_up_if_primary(db: PostgresConnection) -> bool:
@@ -245,7 +245,7 @@ def _set_up_if_primary(db: PostgresConnection) -> bool:
     return is_primary
 
 
-def _named(host: Host) -> str:
+def _format_host(host: Host) -> str:
     place = host.get("host") or host.get("hostaddr") or "the default host"
     return f"{place}:{host['port']}" if host.get("port") else place
 
@@ -271,7 +271,7 @@ class PostgresSession:
         silence_s = max(silence_s, min(silence_s * 2**self._stalls, MAX_SILENCE_S))
         with self._lock:
             try:
-                yield self._connected(silence_s)
+                yield self._ensure_connection(silence_s)
             except psycopg.Error as error:
                 db = self._db
                 stall = None if db is None else db.failure
@@ -284,7 +284,7 @@ class PostgresSession:
                 raise stall from None  # psycopg may have replaced it while it unwound
             self._stalls = 0
 
-    def _connected(self, silence_s: float) -> PostgresConnection:
+    def _ensure_connection(self, silence_s: float) -> PostgresConnection:
         if self._db is not None and not self._db.closed:
             self._db.silence_s = silence_s
             return self._db

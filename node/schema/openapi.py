@@ -115,7 +115,7 @@ def _operation(call: Declaration, tag: str, arguments: Json, schemas: dict[Any, 
 
 def _arguments_type(call: Declaration) -> type:
     fields = [
-        (name, _bounded(each.annotation), call.defaults.get(name, msgspec.NODEFAULT))
+        (name, _with_bounds(each.annotation), call.defaults.get(name, msgspec.NODEFAULT))
         for name, each in call.signature.parameters.items()
     ]
     name = call.name.title().replace("_", "") + "Arguments"
@@ -132,8 +132,8 @@ def _without_tuples(schema: Any) -> Any:
     return plain
 
 
-def _bounded(kind: Any) -> Any:
+def _with_bounds(kind: Any) -> Any:
     """With the range that the server allows for every number among a call's arguments."""
     if isinstance(kind, UnionType):
-        return reduce(or_, map(_bounded, get_args(kind)))
+        return reduce(or_, map(_with_bounds, get_args(kind)))
     return Annotated[kind, msgspec.Meta(ge=0, le=MAX_MSAT)] if kind in (int, float) else kind

@@ -91,7 +91,7 @@ class Lookout:
             raise Refused("bitcoind is on another network; correct `network` or `bitcoind.url`")
         self.tip_time_s, tip = state.time_s, state.tip
         if not self._states.total() and (state.downloading or not self._blocks):
-            await self._checked(tip.height, tip.hash)
+            await self._store_checked_block(tip.height, tip.hash)
         elif not self._blocks:  # states came before bitcoind first answered
             await self._scan(max(1, tip.height - KEPT_BLOCKS, state.pruned_below or 0), state)
         elif self._blocks.get(tip.height) != tip.hash:
@@ -124,7 +124,7 @@ class Lookout:
             if self._blocks.get(height - 1, parent.hash) != parent.hash:
                 return  # a reorg meanwhile; the next look finds where it began
             await self.check(height, block_hash, txids)
-            await self._checked(height, block_hash)
+            await self._store_checked_block(height, block_hash)
 
     async def check(self, height: int, block_hash: bytes, txids: Sequence[bytes]) -> None:
         """Punish the breaches in one block. Raises Refused."""
@@ -189,7 +189,7 @@ class Lookout:
             raise MalformedMessage("bitcoind has pruned its block")
         raise ChainUnavailable(f"bitcoind does not serve transaction {match.txid[::-1].hex()}")
 
-    async def _checked(self, height: int, block_hash: bytes) -> None:
+    async def _store_checked_block(self, height: int, block_hash: bytes) -> None:
         """With a full disk the tower goes on in memory, and checks these blocks again after a restart."""
         if self.height == height and self._blocks.get(height) == block_hash:
             return

@@ -80,18 +80,18 @@ class TowerSessions:
         session = TowerSession(0, key[0], is_public, source_of(host) if is_public else "", *session_params, 0)
         self._count(session, 1)  # before the write, during which others ask
         try:
-            if limit := self._exceeded(session):
+            if limit := self._exceeded_setting(session):
                 log.warning("tower_session_refused", limit=limit)
                 return wtwire.CreateSessionReply(ReplyCode.TEMPORARY_FAILURE)
             made = await self._runtime.run_blocking(LANE, partial(self._store.create, session))
         except Refused as error:
-            return wtwire.CreateSessionReply(self._failed(error))
+            return wtwire.CreateSessionReply(self._note_store_failure(error))
         finally:
             self._count(session, -1)
         self._replace(key, made)
         return wtwire.CreateSessionReply(ReplyCode.OK)
 
-    def _exceeded(self, session: TowerSession) -> str:
+    def _exceeded_setting(self, session: TowerSession) -> str:
         """The setting that the counts are above, if any."""
         public = self._config.public
         if not session.is_public:
@@ -119,7 +119,7 @@ class TowerSessions:
             try:
                 await self._runtime.run_blocking(LANE, partial(self._store.add, session, states))
             except Refused as error:
-                return [wtwire.StateUpdateReply(self._failed(error), session.applied)]
+                return [wtwire.StateUpdateReply(self._note_store_failure(error), session.applied)]
             self._replace(key, session._replace(applied=applied))
         return [*(wtwire.StateUpdateReply(ReplyCode.OK, sequence) for sequence, _, _ in states), *refusal]
 
@@ -129,7 +129,7 @@ class TowerSessions:
         try:
             await self._runtime.run_blocking(LANE, partial(self._store.delete, session))
         except Refused as error:
-            return wtwire.DeleteSessionReply(self._failed(error))
+            return wtwire.DeleteSessionReply(self._note_store_failure(error))
         self._replace(key, None)
         return wtwire.DeleteSessionReply(ReplyCode.OK)
 
@@ -141,7 +141,7 @@ class TowerSessions:
             self._sessions[key] = session
             self._count(session, 1)
 
-    def _failed(self, error: Refused) -> ReplyCode:
+    def _note_store_failure(self, error: Refused) -> ReplyCode:
         if str(error) != self.failure:
             log.error("tower_store_failed", error=str(error))
         self.failure = str(error)

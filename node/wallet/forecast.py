@@ -68,7 +68,7 @@ class ForecastHtlc(Struct, frozen=True, kw_only=True):
     is_late: bool = False  # its preimage comes that way
     presigned_per_kw: int | None = None  # of its HTLC transaction, in our commitment without anchors
     presigned_fee_sat: int = 0
-    advanced_blocks: int = 0  # by which `_coarsened` has moved its heights
+    advanced_blocks: int = 0  # by which `_coarsen_deadlines` has moved its heights
 
     @property
     def close_height(self) -> int:
@@ -137,7 +137,7 @@ class ForceCloseForecast(Struct, frozen=True, kw_only=True):
 def forecast(
     closes: Sequence[ForecastClose], wallet: ForecastWallet, height: int, feerate_per_kw: int
 ) -> Work[ForceCloseForecast]:
-    closes = _coarsened(closes, height)
+    closes = _coarsen_deadlines(closes, height)
 
     def with_deposit(sat: int) -> _ForecastSimulation:
         coins = (
@@ -170,7 +170,7 @@ def _lost_sat(costs: dict[bytes, CloseCost]) -> int:
     return sum(each.lost_sat for each in costs.values())
 
 
-def _coarsened(closes: Sequence[ForecastClose], height: int) -> Sequence[ForecastClose]:
+def _coarsen_deadlines(closes: Sequence[ForecastClose], height: int) -> Sequence[ForecastClose]:
     """Bound the number of plans: many HTLCs come due in a few groups, each with its earliest.
 
     An HTLC keeps its time between close and deadline. Closes that coincide cost no less than closes apart.
@@ -238,7 +238,7 @@ class _ForecastSimulation:
                 break
             self._height = height
         for name, each in self._unconfirmed.items():
-            self._stuck(self._closes[name], each)
+            self._account_for_stuck_close(self._closes[name], each)
         for name, position in self._htlcs:
             self._lose(self._closes[name], self._closes[name].htlcs[position])
         return self._costs
@@ -288,12 +288,12 @@ class _ForecastSimulation:
             return False
         return self._reaches(close.fee_sat * 1_000 // close.weight)
 
-    def _known(self, close: ForecastClose) -> list[tuple[int, ForecastHtlc]]:
+    def _known_htlcs(self, close: ForecastClose) -> list[tuple[int, ForecastHtlc]]:
         return [(n, h) for n, h in enumerate(close.htlcs) if not (h.is_late and h.payment in self._late)]
 
     def _request(self, close: ForecastClose) -> None:
         """Rebuild the commitment's CPFP request, whenever its HTLCs or their deadlines change."""
-        forecast_htlcs = (due for _, due in self._known(close))
+        forecast_htlcs = (due for _, due in self._known_htlcs(close))
         has_own_output = close.is_zero_fee and not close.is_ours and close.balance_sat > 0
         own_output = CandidateUtxo((close.channel_id, -2), close.balance_sat, CHANGE_SCRIPT)
         commitment = self._unconfirmed[close.channel_id] = CommitmentFeeRequest(
@@ -324,7 +324,7 @@ class _ForecastSimulation:
         if close.has_anchor and is_in_reach:
             self._commitments[close.channel_id] = commitment
 
-    def _stuck(self, close: ForecastClose, commitment: CommitmentFeeRequest) -> None:
+    def _account_for_stuck_close(self, close: ForecastClose, commitment: CommitmentFeeRequest) -> None:
         cost = self._costs[close.channel_id]
         cost.is_waiting = not commitment.stakes
         cost.waiting_fee_sat = (
@@ -333,7 +333,7 @@ class _ForecastSimulation:
             else 0
         )
         self._sweep(close, close.balance_sat)
-        for _, each in self._known(close):
+        for _, each in self._known_htlcs(close):
             self._lose(close, each)
 
     def _confirm(self, close: ForecastClose) -> None:
@@ -341,7 +341,7 @@ class _ForecastSimulation:
         self._commitments.pop(close.channel_id, None)
         self._sweep(close, close.balance_sat)
         upstreams = {}
-        for position, due in self._known(close):
+        for position, due in self._known_htlcs(close):
             if due.is_claimed:
                 self._claim(close, position)
             elif late := self._late.pop(due.payment, None):
@@ -372,7 +372,7 @@ class _ForecastSimulation:
             self._htlcs[htlc.outpoint] = htlc
 
     def _batched_apart(self, htlc: HtlcFeeRequest) -> HtlcFeeRequest:
-        """Timeouts that `_coarsened` has moved to one height still have locktimes of their own."""
+        """Timeouts that `_coarsen_deadlines` has moved to one height still have locktimes of their own."""
         if not 0 < htlc.locktime <= self._height:
             return htlc
         channel_id, position = htlc.outpoint
@@ -431,7 +431,7 @@ class _ForecastSimulation:
                 reserve_sat=wallet.full_reserve_sat if self._open else wallet.reserve_sat,
             )
         )
-        mined = self._mined(fee_plan.bumps)
+        mined = self._mined_bumps(fee_plan.bumps)
         yield
         if not mined and not (
             DelayReason.UNCONFIRMED in fee_plan.delay_reasons.values() and self._may_settle()
@@ -446,7 +446,7 @@ class _ForecastSimulation:
         utxos = (each.utxo for each in self._coins.values() if each.ancestors)
         return any(not ancestor_deficit_sat(each, self._feerate_per_kw) for each in utxos)
 
-    def _mined(self, bumps: Sequence[PlannedBump]) -> list[PlannedBump]:
+    def _mined_bumps(self, bumps: Sequence[PlannedBump]) -> list[PlannedBump]:
         """The bumps that pay enough to confirm, with their ancestors, parents first."""
         mined, parents = [], set[bytes]()
         for bump in reversed(bumps):
@@ -468,7 +468,7 @@ class _ForecastSimulation:
             if bump.commitment.stakes if bump.commitment else bump.htlcs[0].deadline_height:
                 self.needed_sat += min(chosen.fee_sat, self._usual_fee_sat(bump))
         self._plans += 1
-        coins = (self._settled(each) for each in self._coins.values())
+        coins = (self._utxo_after_block(each) for each in self._coins.values())
         self._coins = {each.utxo.outpoint: each for each in coins}
 
     def _usual_fee_sat(self, bump: PlannedBump) -> int:
@@ -477,7 +477,7 @@ class _ForecastSimulation:
         rbf_sat = sum(tx.fee_sat + fee_sat(claim_fees.INCREMENT_PER_KW, weight) for tx in bump.replaces)
         return max(rbf_sat, fee_sat(self._feerate_per_kw * USUAL_PERCENT // 100, weight))
 
-    def _settled(self, coin: PlannerUtxo) -> PlannerUtxo:
+    def _utxo_after_block(self, coin: PlannerUtxo) -> PlannerUtxo:
         """The UTXO after a block. A confirmed one is renamed, since every plan uses the same names."""
         utxo = coin.utxo
         if ancestor_deficit_sat(utxo, self._feerate_per_kw):

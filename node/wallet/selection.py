@@ -86,7 +86,9 @@ def select(
     for pool in _pools(usable, order.reserve_sat):
         if (inputs := _gather(order, pool)) is not None:
             taken = {each.outpoint for each in inputs}
-            return _checked(_split(order, inputs, [u for u in (*usable, *others) if u.outpoint not in taken]))
+            return _check_selection(
+                _split(order, inputs, [u for u in (*usable, *others) if u.outpoint not in taken])
+            )
     held_sat = sum(each.sat for each in (*order.required, *usable))
     raise Refused(
         f"insufficient funds: {sum(each.sat for each in order.outputs)} sat and the fee at {order.feerate_per_kw} "
@@ -165,7 +167,7 @@ def _less(order: SpendRequest, sat: int) -> tuple[TxOut, ...]:
     return (TxOut(first.sat - sat, first.script), *others)
 
 
-def _checked(plan: CoinSelection) -> CoinSelection:
+def _check_selection(plan: CoinSelection) -> CoinSelection:
     for output in plan.outputs:
         if output.sat < (least_sat := dust_limit_sat(output.script)):
             raise Refused(

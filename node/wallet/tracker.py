@@ -243,7 +243,7 @@ class UtxoTracker:
         conflicted = self.unconfirmed.conflicted
         return [
             each
-            for each in self._sorted()
+            for each in self._unconfirmed_parents_first()
             if each.tx.txid not in self._mempool
             and each.tx.txid not in conflicted
             and self.is_rebroadcast(each.tx.txid)
@@ -329,7 +329,7 @@ class UtxoTracker:
         return self._derived
 
     def _derive(self) -> UnconfirmedState:
-        found, ordered = UnconfirmedState({}, set(), set(), [], []), self._sorted()
+        found, ordered = UnconfirmedState({}, set(), set(), [], []), self._unconfirmed_parents_first()
         for known in ordered:
             is_beaten = any(self.known[other].height for other in self.conflicting_txids(known.tx))
             if is_beaten or any(each.txid in found.conflicted for each in known.tx.inputs):
@@ -363,7 +363,7 @@ class UtxoTracker:
                 if coin.outpoint not in found.spent
             )
 
-    def _sorted(self) -> list[TrackedTx]:
+    def _unconfirmed_parents_first(self) -> list[TrackedTx]:
         """The unconfirmed transactions, parents first."""
         done = dict[bytes, TrackedTx]()
         waiting = list(reversed(self._outside))

@@ -166,7 +166,7 @@ class _Codec:
         number = cls.number if issubclass(cls, Message) else None
         self.prefix = b"" if number is None else number.to_bytes(2, "big")
         self.name = cls.__name__
-        names, fields, tlvs = _declared(cls)
+        names, fields, tlvs = _declared_fields(cls)
         self.parts = _parts(names, fields)
         self.tlvs = tuple(sorted(tlvs, key=lambda tlv: tlv[0]))  # bolt1.records.our_order
         self.tlv_by_number = {number: (name, field) for number, name, field in self.tlvs}
@@ -258,7 +258,7 @@ class _RecordField:
 
     def __init__(self, cls: type[WireStruct]) -> None:
         self.cls = cls
-        self.parts = _parts(*_declared(cls)[:2])
+        self.parts = _parts(*_declared_fields(cls)[:2])
 
     def encode(self, value: object) -> bytes:
         return b"".join(part.encode(value) for part in self.parts)
@@ -280,7 +280,7 @@ def _codec(cls: type[Any]) -> _Codec:
     return codec
 
 
-def _declared(cls: type[Any]) -> tuple[list[str], list[FieldCodec], list[tuple[int, str, FieldCodec]]]:
+def _declared_fields(cls: type[Any]) -> tuple[list[str], list[FieldCodec], list[tuple[int, str, FieldCodec]]]:
     """Names and kinds of the plain fields, then the TLV records."""
     names, fields, tlvs = [], [], []
     for name, hint in get_type_hints(cls, include_extras=True).items():

@@ -94,8 +94,8 @@ BUGS = (
     Bug(
         "what was decided while the peer was away is not told when it is back",
         "channel/reestablish.py",
-        "after, decisions = send_decisions(replace(_confirmed(ch), link=PeerConnectivity.ONLINE))",
-        "after, decisions = replace(_confirmed(ch), link=PeerConnectivity.ONLINE), []",
+        "after, decisions = send_decisions(replace(_mark_state_confirmed(ch), link=PeerConnectivity.ONLINE))",
+        "after, decisions = replace(_mark_state_confirmed(ch), link=PeerConnectivity.ONLINE), []",
     ),
     Bug(
         "what was decided while a session was held is not told when it is adopted",

@@ -152,7 +152,7 @@ def _zero_conf(node: Node) -> Iterator[Alarm]:
     if ours := [ch for ch in late if ch.is_opener]:
         yield ZeroConfFundingLate(
             f"our funding of {len(ours)} zero-conf channels is unconfirmed after {LATE_BLOCKS} blocks: "
-            + _named([ch.channel_id for ch in ours]),
+            + _format_ids([ch.channel_id for ch in ours]),
             "`lnnode bump-tx` speeds it up by CPFP; never replace it",
             urgent=False,
         )
@@ -165,7 +165,7 @@ def _zero_conf(node: Node) -> Iterator[Alarm]:
         yield ZeroConfBalanceAtRisk(
             f"{sum(ch.local_msat for ch in theirs) // SAT:,} sat of ours are in zero-conf channels whose funding is "
             f"unconfirmed after {LATE_BLOCKS} blocks, and may be double-spent: "
-            + _named([ch.channel_id for ch in theirs]),
+            + _format_ids([ch.channel_id for ch in theirs]),
             "spend the balance over these channels, and take their peers out of channels.zero_conf_peers",
         )
 
@@ -189,7 +189,7 @@ def _lsp(node: Node) -> Iterator[Alarm]:
     if late := [o for o in node.lsp.orders.unpaid.values() if o.awaits_broadcast and o.opened_s < late_s]:
         yield LspFundingRejected(
             f"bitcoind has not accepted the fundings of {len(late)} LSP orders, which are not charged meanwhile: "
-            + _named([bytes.fromhex(order.order_id) for order in late]),
+            + _format_ids([bytes.fromhex(order.order_id) for order in late]),
             "`not_published` in the backend's log has the reason; the node retries with each block, and refunds "
             "an LSPS1 order after lsp.valid_s",
             urgent=False,
@@ -203,7 +203,7 @@ def _lsp(node: Node) -> Iterator[Alarm]:
         )
 
 
-def _named(ids: Sequence[bytes]) -> str:
+def _format_ids(ids: Sequence[bytes]) -> str:
     return ", ".join(each.hex() for each in ids[:MAX_NAMED]) + (", ..." if len(ids) > MAX_NAMED else "")
 
 
@@ -356,7 +356,7 @@ def _unreadable_chain(node: Node) -> Iterator[Alarm]:
         ids = sorted({key[1] for key in unread.keys if isinstance(key, tuple) and isinstance(key[1], bytes)})
         yield BlocksUnreadable(
             f"blocks between {unread.lowest_height} and {unread.highest_height} can't be read ({unread.error}), "
-            f"and may hold the funding or the close of {len(ids)} channels, whose funds are at risk: {_named(ids)}",
+            f"and may hold the funding or the close of {len(ids)} channels, whose funds are at risk: {_format_ids(ids)}",
             "point bitcoind.url at a bitcoind that is not pruned, or fetch the blocks with `bitcoin-cli "
             "getblockfrompeer`, or restart bitcoind with -prune=0 -reindex; the node retries by itself",
         )

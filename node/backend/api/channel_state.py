@@ -17,7 +17,7 @@ COOPERATIVE = frozenset({ChannelLifecycle.SHUTTING_DOWN, ChannelLifecycle.NEGOTI
 
 
 def channel_state(ch: Channel) -> str:
-    return _ended(ch) or _closing(ch) or _opening(ch) or ("normal" if ch.is_usable else _absence(ch))
+    return _describe_end(ch) or _closing(ch) or _opening(ch) or ("normal" if ch.is_usable else _absence(ch))
 
 
 def channel_status(ch: Channel) -> str:
@@ -31,7 +31,7 @@ def _absence(ch: Channel) -> str:
     return "reestablishing" if ch.link is PeerConnectivity.SYNCING else "peer offline"
 
 
-def _ended(ch: Channel) -> str:
+def _describe_end(ch: Channel) -> str:
     if ch.phase is ChannelLifecycle.FORGOTTEN or (ch.phase is ChannelLifecycle.CLOSED and ch.spent is None):
         return "abandoned"
     if ch.spent is not None and is_close_confirmed(ch):

@@ -186,7 +186,7 @@ class ApiServer:
         except TypeError as error:
             wanted = ", ".join(CALLS[name].signature.parameters) or "no arguments"
             raise Invalid(f"{name}: {error}; it takes: {wanted}") from error
-        return _checked(CALLS[name].signature, arguments)
+        return _check_arguments(CALLS[name].signature, arguments)
 
     async def access(self, request: Request) -> Access | None:
         """None for a missing or wrong password."""
@@ -206,7 +206,7 @@ def _while_starting(name: str, why: str) -> Response:
     return error_response(f"{name}: {alarm['text']}; {alarm['remedy']}", ErrorCode.STARTING, 503)
 
 
-def _checked(signature: inspect.Signature, arguments: dict[str, Any]) -> dict[str, Any]:
+def _check_arguments(signature: inspect.Signature, arguments: dict[str, Any]) -> dict[str, Any]:
     """Arguments of the types that the call declares. Raises Refused naming the one that is not."""
     checked = {}
     for name, given in arguments.items():

@@ -63,7 +63,9 @@ class Accounting:
         htlc_ids: HtlcIds = NO_HTLCS,
     ) -> None:
         now_s = self.now()
-        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, now_s, "", htlc_ids)
+        row = self._ended_forward_row(
+            in_channel, out_channel, in_msat, out_msat, begun_s, now_s, "", htlc_ids
+        )
         self._journal.write(FORWARDED.put, *row)
         amounts = {"forwarded": 1, "forwarded_msat": out_msat, "forward_fees_msat": in_msat - out_msat}
         self.totals.add_at(now_s, amounts)
@@ -82,13 +84,15 @@ class Accounting:
         lacks_liquidity: bool = False,
     ) -> None:
         now_s = self.now()
-        row = self._ended(in_channel, out_channel, in_msat, out_msat, begun_s, now_s, failure, htlc_ids)
+        row = self._ended_forward_row(
+            in_channel, out_channel, in_msat, out_msat, begun_s, now_s, failure, htlc_ids
+        )
         self._journal.write(NOT_FORWARDED.put, *FailedForwardRow(self._slot, *row, int(lacks_liquidity)))
         self._slot = (self._slot + 1) % MAX_FAILED_FORWARDS
         self.totals.add_at(now_s, {"not_forwarded": 1})
         self.events.emit("forward", row)
 
-    def _ended(
+    def _ended_forward_row(
         self,
         in_channel: int,
         out_channel: int,
@@ -115,14 +119,14 @@ class Accounting:
     def sent(self, payment: OutgoingPayment) -> None:
         """Record a finished outgoing payment."""
         if payment.destination == payment.source:
-            self._rebalanced(payment)
+            self._record_rebalance(payment)
         elif payment.phase is OutgoingPhase.SETTLED:
             self.totals.add(sent=1, sent_msat=payment.amount_msat, sent_fees_msat=payment.fee_msat)
         else:
             self.totals.add(not_sent=1)
         self.events.emit("payment", payment)
 
-    def _rebalanced(self, payment: OutgoingPayment) -> None:
+    def _record_rebalance(self, payment: OutgoingPayment) -> None:
         """Record a rebalance. Only its fee counts as spending."""
         if payment.phase is OutgoingPhase.SETTLED:
             self.totals.add(

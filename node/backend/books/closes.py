@@ -64,7 +64,7 @@ def close(ch: Channel, claims: Sequence[ClaimableOutput], spenders: Spenders) ->
         return CloseAccounting(left_msat=owned_msat(ch))
     if spent.kind == "mutual":
         return CloseAccounting(tuple(_cooperative(ch, spent.txid, spent.height, parse(spent.tx).outputs, 0)))
-    return _forced(ch, spent, claims, spenders)
+    return _account_for_force_close(ch, spent, claims, spenders)
 
 
 def _cooperative(
@@ -92,7 +92,7 @@ def _cooperative(
     yield from _remainder(ch, entry, missing_msat - fee_msat, 0)
 
 
-def _forced(
+def _account_for_force_close(
     ch: Channel, spent: FundingSpend, claims: Sequence[ClaimableOutput], spenders: Spenders
 ) -> CloseAccounting:
     entry = partial(OnChainEntry, txid=spent.txid, height=spent.height, channels=(ch,))

@@ -82,7 +82,7 @@ class IdempotencyKeys:
         if known is not None:
             _check_call(known.call, call)
             if known.answer or resume is None:
-                return await _repeated(known, resume)
+                return await _answer_again(known, resume)
         begun_s = int(self._runtime.now())
         self._journal.write(DELETE_OLD_IDEMPOTENCY_KEYS, begun_s - KEPT_S)
         self._begun[key] = IdempotencyKeyRow(key, begun_s, call, b"")
@@ -98,17 +98,17 @@ class IdempotencyKeys:
             IDEMPOTENCY_KEYS.put, *IdempotencyKeyRow(key, begun_s, call, msgspec.json.encode(answer))
         )
         await self._journal.stored()
-        return _said(answer)
+        return _return_or_raise(answer)
 
 
-async def _repeated(known: IdempotencyKeyRow, resume: Resume[Any] | None) -> Answer:
+async def _answer_again(known: IdempotencyKeyRow, resume: Resume[Any] | None) -> Answer:
     if not known.answer:
         raise AlreadyDone(
             "key: the node stopped during this request, and it may have been done; check before you retry with a new key",
             error_code=ErrorCode.OUTCOME_UNKNOWN,
         )
     answer = msgspec.json.decode(known.answer, type=Answer)
-    return await resume(answer[NOTED]) if resume is not None and NOTED in answer else _said(answer)
+    return await resume(answer[NOTED]) if resume is not None and NOTED in answer else _return_or_raise(answer)
 
 
 def _check_call(known: str, call: str) -> None:
@@ -123,7 +123,7 @@ def _check_call(known: str, call: str) -> None:
         )
 
 
-def _said(answer: Answer) -> Answer:
+def _return_or_raise(answer: Answer) -> Answer:
     if error := answer.get("error"):
         code = ErrorCode.parse(answer.get("code"))  # release 0.2.0 stored none
         raise (AlreadyDone if answer["done"] else Refused)(error, error_code=code)

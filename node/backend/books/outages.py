@@ -53,7 +53,7 @@ def connected(history: PeerHistory, observed_s: float, time_s: float) -> PeerHis
         return history
     if _is_excused(history, outage):
         return PeerHistory(history.outages, connected_time_s=history.connected_time_s or time_s)
-    return PeerHistory(_limited((*history.outages, outage), observed_s), connected_time_s=time_s)
+    return PeerHistory(_merge_to_limit((*history.outages, outage), observed_s), connected_time_s=time_s)
 
 
 def uptime(history: PeerHistory, spans: Iterable[Span], observed_s: float) -> Uptime:
@@ -86,7 +86,7 @@ def _is_excused(history: PeerHistory, outage: Outage) -> bool:
     return history.is_our_fault and outage.offline_s <= GRACE_S
 
 
-def _limited(outages: tuple[Outage, ...], observed_s: float) -> tuple[Outage, ...]:
+def _merge_to_limit(outages: tuple[Outage, ...], observed_s: float) -> tuple[Outage, ...]:
     """Merge the two that are closest for their age, so that the recent past stays the most exact."""
     if len(outages) <= MAX_OUTAGES:
         return outages

@@ -52,7 +52,7 @@ def next_segment(after: int, store: RowReader) -> tuple[int, list[Statement]] | 
         return None
     ranges = [row for query in FORWARD_TIMES for row in query.read(store, after, last)]
     times_us = [time_us for row in ranges for time_us in row if time_us is not None]
-    sums = _added({}, _scan(after, last, Period(), store))
+    sums = _add_rows({}, _scan(after, last, Period(), store))
     return last, [
         (FORWARD_SEGMENTS.put, SegmentRow(last, after, min(times_us), max(times_us))),
         *((SEGMENT_SUMS.put, (last, *row)) for row in sums.values()),
@@ -106,10 +106,10 @@ class ForwardSegments:
         after, sums = self._last_number, dict[int, ForwardSums]()
         segments = await self._read(lambda store: SEGMENTS_OF_PERIOD.read(store, after, *period))
         for query in _queries(segments, period):
-            _added(sums, await self._read(query))
+            _add_rows(sums, await self._read(query))
         while after < LAST:  # one round, unless the segments of an older database are still being written
             last = await self._read(partial(segment_end, after)) or LAST
-            _added(sums, await self._read(partial(_scan, after, last, period)))
+            _add_rows(sums, await self._read(partial(_scan, after, last, period)))
             after = last
         return sums
 
@@ -145,7 +145,7 @@ def _scan(after: int, last: int, period: Period, store: RowReader) -> list[Forwa
     return [row for query in FORWARD_SUMS for row in query.read(store, after, last, *period)]
 
 
-def _added(sums: dict[int, ForwardSums], rows: Iterable[ForwardSums]) -> dict[int, ForwardSums]:
+def _add_rows(sums: dict[int, ForwardSums], rows: Iterable[ForwardSums]) -> dict[int, ForwardSums]:
     for row in rows:
         channel = row.short_channel_id
         known = sums.get(channel)

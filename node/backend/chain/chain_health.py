@@ -66,14 +66,14 @@ class ChainProblem(Struct, frozen=True):
 def diagnose(sync_state: ChainSyncState, now_s: float, max_gap_s: float | None) -> ChainProblem | None:
     """The problem with our view, if any. `max_gap_s` is None where blocks are mined on demand."""
     gap_s = now_s - sync_state.block_s
-    overdue = _missed(gap_s) if max_gap_s is not None and gap_s > max_gap_s else 0
+    overdue = _max_missed_blocks(gap_s) if max_gap_s is not None and gap_s > max_gap_s else 0
     syncing = _syncing(sync_state, max_gap_s)
     # not `behind`: a bitcoind that reindexes is far behind, and our height is right all the same
     missed = max(overdue, sync_state.unread, sync_state.lost, 1) if syncing else overdue
     if sync_state.failure is not None:
         silent_s = min(gap_s, now_s - sync_state.answer_s)
         if max_gap_s is None and silent_s > MAX_BLOCK_GAP_S:
-            missed = max(missed, _missed(silent_s))
+            missed = max(missed, _max_missed_blocks(silent_s))
         return ChainProblem(UNREACHABLE, f"the chain can't be followed: {sync_state.failure}", missed)
     if syncing:
         return ChainProblem(SYNCING, syncing, missed)
@@ -102,7 +102,7 @@ def _syncing(sync_state: ChainSyncState, max_gap_s: float | None) -> str:
     return ""
 
 
-def _missed(unseen_s: float) -> int:
+def _max_missed_blocks(unseen_s: float) -> int:
     return 1 + int(FAST_BLOCKS_FACTOR * unseen_s / BLOCK_INTERVAL_S)
 
 

@@ -55,7 +55,7 @@ class ScidLookup:
             found = await self._client.txout(txid, vout, with_mempool=False)
             if found is not None:
                 return ScidOutput(txid, vout, found.sat, found.script, unspent=True)
-            return await self._spent(block_hash, txid, vout) if or_spent else None
+            return await self._look_up_spent_output(block_hash, txid, vout) if or_spent else None
 
     async def funding_txids(self, height: int, short_channel_ids: Iterable[int]) -> dict[int, bytes | None]:
         """The funding txids of channels in one block; None for a missing transaction. Raises Refused."""
@@ -69,7 +69,7 @@ class ScidLookup:
         txids = await self._block_txids(block_hash)
         return txids[TXID_SIZE * tx_index : TXID_SIZE * (tx_index + 1)] or None
 
-    async def _spent(self, block_hash: bytes, txid: bytes, vout: int) -> ScidOutput | None:
+    async def _look_up_spent_output(self, block_hash: bytes, txid: bytes, vout: int) -> ScidOutput | None:
         raw = await self._client.raw_transaction(txid, block_hash)
         outputs = () if raw is None else parse_transaction(raw).outputs
         if vout >= len(outputs):

@@ -149,7 +149,9 @@ class TxPublisher:
     def waiting(self) -> dict[bytes, str]:
         """The unconfirmed transactions: txid and purpose."""
         return {
-            txid: each.why for txid, each in self._waiting.items() if self._need(txid) is BroadcastAction.SEND
+            txid: each.why
+            for txid, each in self._waiting.items()
+            if self._broadcast_action(txid) is BroadcastAction.SEND
         }
 
     @property
@@ -167,7 +169,7 @@ class TxPublisher:
     def unconfirmed_fundings(self) -> list[bytes]:
         """The funding transactions that may still confirm."""
         fundings = ((txid, each.tx) for txid, each in self._waiting.items() if each.why == FUNDING)
-        return [tx for txid, tx in fundings if self._need(txid) is BroadcastAction.SEND]
+        return [tx for txid, tx in fundings if self._broadcast_action(txid) is BroadcastAction.SEND]
 
     def set_conflicted(self, txid: bytes, *, is_conflicted: bool) -> None:
         """A conflicted funding is not broadcast and needs no UTXO. It is kept, since a reorg may revive it."""
@@ -233,7 +235,7 @@ class TxPublisher:
         claims = [(txid, each) for txid, each in self._waiting.items() if each.why == CLAIM]
         self._drop([txid for txid, each in claims if not each.spends & outpoints])
 
-    def _need(self, txid: bytes) -> BroadcastAction:
+    def _broadcast_action(self, txid: bytes) -> BroadcastAction:
         waiting = self._waiting[txid]
         if waiting.why == CLAIM:
             return BroadcastAction.SEND if waiting.spends & self._claimed else BroadcastAction.KEEP
@@ -320,7 +322,7 @@ class TxPublisher:
 
     def block(self, *, is_reorg: bool = False) -> None:
         """Rebroadcast what is due. After a reorg that is everything, since missing inputs may be back."""
-        needs = {txid: self._need(txid) for txid in self._waiting}
+        needs = {txid: self._broadcast_action(txid) for txid in self._waiting}
         self._drop([txid for txid, each in needs.items() if each is BroadcastAction.DROP])
         for txid, waiting in self._waiting.items():
             if needs[txid] is BroadcastAction.KEEP or waiting.why == CLAIM:  # the sweeper sends those again
@@ -374,7 +376,9 @@ class TxPublisher:
 
     async def _try(self, txid: bytes) -> None:
         waiting = self._waiting.get(txid)
-        if waiting is None or (waiting.why == COMMITMENT and self._need(txid) is BroadcastAction.DROP):
+        if waiting is None or (
+            waiting.why == COMMITMENT and self._broadcast_action(txid) is BroadcastAction.DROP
+        ):
             return
         try:
             await self._send(waiting)

@@ -324,7 +324,7 @@ class ChannelOpener:
             self._fees[record] = choices.fees
         batch.add(record)
         self._batches[record] = batch
-        return await self._opened(record, reply, batch)
+        return await self._await_open(record, reply, batch)
 
     def _outgoing(
         self, request: OpenRequest, context: OpenContext, keys: ChannelKeys, batch: FundingBatch
@@ -356,7 +356,7 @@ class ChannelOpener:
             )
         return dual_opening.open_outgoing(request, context, funding_params, feerate_per_kw, keys, policy)
 
-    async def _opened(
+    async def _await_open(
         self, record: ChannelRecord, reply: asyncio.Future[fx.CommandReply], batch: FundingBatch
     ) -> ChannelRecord:
         await asyncio.wait({reply}, timeout=(batch.timeout_s or OPEN_TIMEOUT_S) if batch.is_timed else None)

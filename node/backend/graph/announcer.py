@@ -161,7 +161,7 @@ class Announcer:
         if named is None:
             return ()
         discounts = self.own_policies.discounts(came_by)
-        first = self._outgoing(named, discounts, self._quoted(named, short_channel_id))
+        first = self._outgoing(named, discounts, self._update_for_failure(named, short_channel_id))
         if len(peers := self._channels.by_peer.get(named.node_id, {})) == 1:
             return (first,)
         others = (
@@ -169,7 +169,7 @@ class Announcer:
         )
         return (first, *(self._outgoing(record, discounts) for record in others))
 
-    def _quoted(self, record: ChannelRecord, short_channel_id: int) -> bytes:
+    def _update_for_failure(self, record: ChannelRecord, short_channel_id: int) -> bytes:
         """Our channel_update for a failure, under the id that the onion used (BOLT 4)."""
         update = self._updates.get(record.channel.channel_id)
         if update is not None and gossip.update_channel(update) == short_channel_id.to_bytes(8, "big"):
@@ -456,7 +456,7 @@ class Announcer:
             and not self.own_policies.of(record).disabled
         ):
             record.offline_since_s = 0.0  # no peer reconnected during our own downtime
-        now = self._unsigned(record, channel.short_channel_id, gossip.update_timestamp(ours))
+        now = self._unsigned_update(record, channel.short_channel_id, gossip.update_timestamp(ours))
         # bolt7.channel_update.redundant
         if encode(now)[gossip.SIGNATURE_END :] != ours[gossip.SIGNATURE_END :]:
             self._update(record)
@@ -484,11 +484,11 @@ class Announcer:
         # bolt7.channel_update.timestamp
         timestamp = max(int(self._runtime.now()), newest + 1, self._signed_s.get(channel_id, 0) + 1)
         self._signed_s[channel_id] = timestamp
-        unsigned = self._unsigned(record, short_channel_id, timestamp, private=private)
+        unsigned = self._unsigned_update(record, short_channel_id, timestamp, private=private)
         signature = sign(self._secret, hash256(encode(unsigned)[gossip.SIGNATURE_END :]))
         return replace(unsigned, signature=signature)
 
-    def _unsigned(
+    def _unsigned_update(
         self, record: ChannelRecord, short_channel_id: int, timestamp: int, *, private: bool = False
     ) -> ChannelUpdate:
         direction = int(self._node_id > record.node_id)

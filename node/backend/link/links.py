@@ -268,7 +268,7 @@ class FrontendLink(asyncio.Protocol):
         if kind == frames.PEER:
             number, sequence, raw = frames.split_peer(body)
             if number in self.sessions:
-                self._turns.take(number, partial(self._heard, number, sequence, raw))
+                self._turns.take(number, partial(self._on_peer_message, number, sequence, raw))
         elif kind == frames.CONTROL:
             self._control(frames.decode_to_backend(body))
         elif kind == frames.ONION and self.frontend_id:
@@ -281,7 +281,7 @@ class FrontendLink(asyncio.Protocol):
         else:
             raise MalformedMessage(f"a frame of kind {kind}")
 
-    def _heard(self, number: int, sequence: int, raw: bytes) -> None:
+    def _on_peer_message(self, number: int, sequence: int, raw: bytes) -> None:
         session = self.sessions.get(number)
         if session is None or session.state is not SessionState.READY:
             return  # it ended while the message was on its way
@@ -307,7 +307,7 @@ class FrontendLink(asyncio.Protocol):
             case FrontendStatus():
                 self._status(message)
             case SessionAcks(acks):
-                self._acked(acks)
+                self._on_acks(acks)
             case HandshakeStarted(number, address, act):
                 self._handshaking.started(number, address, act)
             case HandshakeAct(number, act, dial):
@@ -371,7 +371,7 @@ class FrontendLink(asyncio.Protocol):
             self.synced_round = beat.synced_round
             self.write(frames.control(Heartbeat(0, echo=beat.number)))
 
-    def _acked(self, acks: tuple[tuple[int, int], ...]) -> None:
+    def _on_acks(self, acks: tuple[tuple[int, int], ...]) -> None:
         for number, sequence in acks:
             if session := self.sessions.get(number):
                 session.send_window.acked(sequence)

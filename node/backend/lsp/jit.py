@@ -88,7 +88,7 @@ class JitChannels:
             or order.state is ChannelOrderState.PAID
         ):
             return False
-        return self._current(order).state is not ChannelOrderState.PAID
+        return self._with_paid_fee(order).state is not ChannelOrderState.PAID
 
     def is_part(self, held: HeldForward) -> bool:
         """Whether a forward that another channel of the client could carry pays for an order.
@@ -112,7 +112,7 @@ class JitChannels:
             or order.state in {ChannelOrderState.PAID, ChannelOrderState.FAILED}
         ):
             return False
-        order = self._current(order)
+        order = self._with_paid_fee(order)
         if order.state is ChannelOrderState.PAID:  # a moment ago: its channel is an ordinary one now
             self._htlcs.htlc_ready(held.record, held.effect, held.opened)
         elif held.htlc.key not in self._parts.get(order.alias, ()):
@@ -165,13 +165,13 @@ class JitChannels:
     def count_fees(self) -> list[ChannelOrder]:
         """Update the unpaid JIT orders from their channels, and return them."""
         return [
-            self._current(each)
+            self._with_paid_fee(each)
             for each in list(self._orders.unpaid.values())
             if isinstance(each.terms, JitOrderParams)
         ]
 
     def _advance(self, order: ChannelOrder) -> None:
-        order = self._current(order)
+        order = self._with_paid_fee(order)
         self._refuse_late(order)
         if order.state is ChannelOrderState.PAID:
             for part in self._parts.pop(order.alias, {}).values():
@@ -303,7 +303,7 @@ class JitChannels:
                 self._refuse(order.alias, waiting, UnknownNextPeer() if is_rejected else UNAVAILABLE)
         finally:
             del self._opening[order.alias]
-        if self._current(order).is_published and not self._htlcs.resting:
+        if self._with_paid_fee(order).is_published and not self._htlcs.resting:
             self._advance(order)
 
     def _rejection_reason(self, order: ChannelOrder, channel: Channel) -> str:
@@ -320,7 +320,7 @@ class JitChannels:
             return "the payment does not fit htlc_minimum_msat, max_accepted_htlcs or max_htlc_value_in_flight_msat"
         return ""
 
-    def _current(self, order: ChannelOrder) -> ChannelOrder:
+    def _with_paid_fee(self, order: ChannelOrder) -> ChannelOrder:
         """The order with its paid fee updated from the channel.
 
         The channel counts the fee withheld from claimed HTLCs, in the transaction that stores their preimage.

@@ -155,7 +155,7 @@ class LspsMethods:
         )
         params = PrepaidOrderParams(asked, -(-fee_msat // SAT), self._runtime.entropy(32))
         order = self._order(session, params, self._runtime.now() + config.valid_s)
-        return self._shown(await self._prepaid.create(order))
+        return self._order_json(await self._prepaid.create(order))
 
     async def _get_order(self, session: Session, request: LspsRequest) -> Json:
         order_id = params_of(request, lsps1.GetOrder).order_id
@@ -169,9 +169,9 @@ class LspsMethods:
             raise LspsRefused(
                 LspsErrorCode.NOT_FOUND, "order_id: you have no such order"
             )  # blip51.order.unknown
-        return self._shown(order)
+        return self._order_json(order)
 
-    def _shown(self, order: ChannelOrder) -> Json:
+    def _order_json(self, order: ChannelOrder) -> Json:
         assert isinstance(order.terms, PrepaidOrderParams)
         asked, fee_sat = msgspec.structs.asdict(order.terms.asked), str(order.terms.fee_sat)
         del asked["refund_onchain_address"]

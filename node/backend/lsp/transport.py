@@ -77,7 +77,7 @@ class LspsTransport:
 
     async def _answer(self, session: Session, request: LspsRequest) -> None:
         try:
-            result = await self._methods.get(request.method, _unknown)(session, request)
+            result = await self._methods.get(request.method, _refuse_unknown_method)(session, request)
         except LspsRefused as refusal:
             self._refuse(session, request.id, refusal)
         except Exception:  # no peer's bytes may end the backend
@@ -129,6 +129,6 @@ class LspsTransport:
             del self._asked[node_id, request_id]
 
 
-async def _unknown(*_: object) -> Json:
+async def _refuse_unknown_method(*_: object) -> Json:
     # blip50.error.codes
     raise LspsRefused(LspsErrorCode.METHOD_NOT_FOUND, "method: is not served; see lsps0.list_protocols")

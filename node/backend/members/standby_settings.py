@@ -15,7 +15,7 @@ OF_ONE_HOST = ("data_dir", "link", "admin", "cluster", "tls", "file_id")
 
 def standby_settings(config: BackendConfig, host: str) -> dict[str, Any]:
     """The host's settings that differ from the defaults, with `host` in place of the leader's own."""
-    settings = of_host(_changed(msgspec.to_builtins(config), msgspec.to_builtins(BackendConfig())))
+    settings = of_host(_non_default_values(msgspec.to_builtins(config), msgspec.to_builtins(BackendConfig())))
     for field in OF_ONE_HOST:
         settings.pop(field, None)
     for section, field in ((settings, "api"), (settings.get("web", {}), "listen")):
@@ -49,9 +49,9 @@ def standby_warnings(config: BackendConfig) -> tuple[str, ...]:
     return tuple(found)
 
 
-def _changed(values: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
+def _non_default_values(values: dict[str, Any], defaults: dict[str, Any]) -> dict[str, Any]:
     return {
-        field: _changed(value, defaults[field]) if isinstance(value, dict) else value
+        field: _non_default_values(value, defaults[field]) if isinstance(value, dict) else value
         for field, value in values.items()
         if value != defaults[field]
     }

@@ -80,7 +80,7 @@ class OfferTable(Generic[E]):
         rows = self._table.query("WHERE kept_until_s > ? ORDER BY made").read(
             self._store, int(self._runtime.now())
         )
-        self.kept = {row.id: self._decoded(row) for row in rows}
+        self.kept = {row.id: self._decode_row(row) for row in rows}
 
     async def add(self, entry: E) -> None:
         """Durable on return. Raises Refused."""
@@ -104,14 +104,14 @@ class OfferTable(Generic[E]):
         """As it is when this returns; it may not be durable yet."""
         query = partial(self._table.query("WHERE id = ?").read, self._store, key)
         row = None if key in self.kept else only(await self._runtime.run_blocking("store", query))
-        return self.kept.get(key) or (None if row is None else self._decoded(row))
+        return self.kept.get(key) or (None if row is None else self._decode_row(row))
 
     async def page(self, page: PageRange) -> list[E]:
         await self._journal.stored()
         query = partial(PagedQuery(self._table, "made").read, self._store, page)
-        return [self._decoded(row) for row in await self._runtime.run_blocking("store", query)]
+        return [self._decode_row(row) for row in await self._runtime.run_blocking("store", query)]
 
-    def _decoded(self, row: OfferRow) -> E:
+    def _decode_row(self, row: OfferRow) -> E:
         entry = msgpack.decode(row.data, type=self._kind)
         return entry if entry.needs else replace(entry, needs=self._read_needs(entry))
 

@@ -81,7 +81,7 @@ class OfferReachability:
         return None
 
     @cached_property
-    def _present(self) -> list[ChannelRecord]:
+    def _reachable_channels(self) -> list[ChannelRecord]:
         """The channels that are usable, or whose peer is expected back at once."""
         return [
             record
@@ -92,13 +92,15 @@ class OfferReachability:
 
     @cached_property
     def _outbound_msat(self) -> int:
-        return sum(spendable_msat(record.channel, self._channels.policy) for record in self._present)
+        return sum(
+            spendable_msat(record.channel, self._channels.policy) for record in self._reachable_channels
+        )
 
     @cached_property
     def _inbound_msat(self) -> Counter[bytes | None]:
         """By private peer, which an invoice names only if its offer does. None: of all public peers."""
         found = Counter[bytes | None]()
-        for record in self._present:
+        for record in self._reachable_channels:
             channel, peer = record.channel, record.node_id
             is_public = channel.announcement.remote_signatures is not None or peer in self._graph.nodes
             found[None if is_public else peer] += receivable_msat(channel)

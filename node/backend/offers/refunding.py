@@ -187,7 +187,7 @@ class RefundPayer:
                 deadline_s=now_s + PAYMENT_TIMEOUT_S,
             )
             try:
-                _, result = await parts.sending.pay(payment, begun=partial(self._begun, refund_id))
+                _, result = await parts.sending.pay(payment, begun=partial(self._on_payment_begun, refund_id))
             except AlreadyDone as error:  # of a payment that is not this refund's
                 raise Refused(str(error)) from error
         if result.preimage is None:
@@ -204,7 +204,7 @@ class RefundPayer:
         refund_id = request.id_of(found.raw)
         try:
             async with self._one_payment(refund_id, found.payment_hash):
-                yield partial(self._begun, refund_id)
+                yield partial(self._on_payment_begun, refund_id)
         except RefundNotOpen as error:
             raise RefundNotOpen(
                 f"the invoice is for refund {refund_id.hex()}, and was not paid: {error}; "
@@ -238,7 +238,7 @@ class RefundPayer:
         finally:
             self._busy.pop(refund_id).decided.set()
 
-    def _begun(self, refund_id: bytes, payment: send.OutgoingPayment) -> None:
+    def _on_payment_begun(self, refund_id: bytes, payment: send.OutgoingPayment) -> None:
         """In the turn, and so in the transaction, in which the payment begins."""
         own = self.table.kept[refund_id]
         self.table.write(replace(own, payment_hash=payment.payment_hash, tries=own.tries + 1))

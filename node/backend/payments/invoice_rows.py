@@ -22,18 +22,18 @@ class InvoiceTable:
 
     def write(self, row: InvoiceRow) -> None:
         self._journal.write(INVOICES.put, *row)
-        self._changed(row.payment_hash, row)
+        self._note_uncommitted(row.payment_hash, row)
 
     def delete(self, payment_hash: bytes) -> None:
         self._journal.write(INVOICES.delete, payment_hash)
-        self._changed(payment_hash, None)
+        self._note_uncommitted(payment_hash, None)
 
-    def _changed(self, payment_hash: bytes, row: InvoiceRow | None) -> None:
+    def _note_uncommitted(self, payment_hash: bytes, row: InvoiceRow | None) -> None:
         for rows in (self._uncommitted, *self._overlays.values()):
             rows[payment_hash] = row
-        self._journal.reply(partial(self._committed, payment_hash, row))
+        self._journal.reply(partial(self._on_committed, payment_hash, row))
 
-    def _committed(self, payment_hash: bytes, row: InvoiceRow | None) -> None:
+    def _on_committed(self, payment_hash: bytes, row: InvoiceRow | None) -> None:
         if self._uncommitted.get(payment_hash) is row:
             self._uncommitted.pop(payment_hash, None)
 
@@ -42,10 +42,10 @@ class InvoiceTable:
         overlay = {each: self._uncommitted[each] for each in hashes if each in self._uncommitted}
         self._overlays[id(overlay)] = overlay
         try:
-            stored = await self._runtime.run_blocking("store", partial(self._stored, hashes))
+            stored = await self._runtime.run_blocking("store", partial(self._read_stored, hashes))
         finally:
             del self._overlays[id(overlay)]
         return {each: row for each in hashes if (row := overlay.get(each, stored.get(each))) is not None}
 
-    def _stored(self, hashes: Collection[bytes]) -> Found:
+    def _read_stored(self, hashes: Collection[bytes]) -> Found:
         return {each: row for each in hashes for row in INVOICE_OF_HASH.read(self._store, each)}

@@ -38,7 +38,7 @@ class MissionControlStore:
             self._number = number
             self._kinds[kind].restore(key, values)
         for kind, records in self._kinds.items():
-            records.changed = partial(self._changed, kind)
+            records.changed = partial(self._on_change, kind)
 
     def forget(self) -> None:
         for records in self._kinds.values():
@@ -46,7 +46,7 @@ class MissionControlStore:
         self._changes.clear()
         self._journal.write(LEARNED.delete_all)
 
-    def _changed(self, kind: int, key: bytes, values: Sequence[float] | None) -> None:
+    def _on_change(self, kind: int, key: bytes, values: Sequence[float] | None) -> None:
         self._number += 1
         self._changes[kind, key] = None if values is None else (self._number, values)
         self._journal.wake()

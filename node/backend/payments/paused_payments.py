@@ -22,7 +22,7 @@ class PausedPayments:
             del self._by_pair[pair][payment.payment_hash]
             if not self._by_pair[pair]:
                 del self._by_pair[pair]
-        if pairs := tuple(dict.fromkeys(_awaited(payment))):
+        if pairs := tuple(dict.fromkeys(_awaited_pairs(payment))):
             self._pairs[payment.payment_hash] = pairs
             for pair in pairs:
                 self._by_pair.setdefault(pair, {})[payment.payment_hash] = None
@@ -31,7 +31,7 @@ class PausedPayments:
         return self._by_pair.get(pair, ())
 
 
-def _awaited(payment: OutgoingPayment) -> Iterable[Pair]:
+def _awaited_pairs(payment: OutgoingPayment) -> Iterable[Pair]:
     if payment.retry_s is None or payment.stuck is None or payment.sent_parts >= MAX_EARLY_PARTS:
         return
     yield from ((payment.source, peer) for peer in payment.stuck.awaited_peers)

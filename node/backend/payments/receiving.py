@@ -254,7 +254,7 @@ class PaymentReceiver:
                 f"{field}: an invoice or keysend with hash {sale.payment_hash.hex()} exists; use a new preimage"
             )
         assert sale.payment_hash is not None
-        made = self._made(amount_msat, about, expiry_s, sale.payment_hash, final_blocks)
+        made = self._build_invoice(amount_msat, about, expiry_s, sale.payment_hash, final_blocks)
         made = msgspec.structs.replace(made, route_hints=route_hints or made.route_hints, fallbacks=fallbacks)
         text = bolt11.encode(made, self._node_secret)
         promise = receive.invoice_params(made, sale.preimage, hold=sale.hold)
@@ -272,7 +272,7 @@ class PaymentReceiver:
         await self._journal.stored()
         return row
 
-    def _made(
+    def _build_invoice(
         self,
         amount_msat: int | None,
         about: str | bytes,
@@ -332,7 +332,7 @@ class PaymentReceiver:
         row = await self.find(payment_hash)
         if row is None:
             raise DoesNotExist(f"no such invoice: none has the payment hash {payment_hash.hex()}")
-        row = self._doubted(self._stranded(row))
+        row = self._note_doubt(self._note_closed_parts(row))
         if row.is_in_doubt:
             raise Refused(
                 "the database is stale, and this invoice may have been settled or cancelled since; "
@@ -578,7 +578,7 @@ class PaymentReceiver:
             if row.state.promise is None
             else final.custom_records,  # a keysend's are in its row
         )
-        return self._advance(self._stranded(row), event, arrived)
+        return self._advance(self._note_closed_parts(row), event, arrived)
 
     def part_removed(self, record: ChannelRecord, key: HtlcKey) -> None:
         """Handle the final removal of a received HTLC that awaited an on-chain claim.
@@ -605,7 +605,7 @@ class PaymentReceiver:
     def _resolve(self, key: HtlcKey, *, is_claimed: bool) -> None:
         self._advance(self._open[self._on_chain.pop(key)], receive.OnChainPartResolved(key, is_claimed))
 
-    def _stranded(self, row: InvoiceRecord) -> InvoiceRecord:
+    def _note_closed_parts(self, row: InvoiceRecord) -> InvoiceRecord:
         """The record, updated for parts whose channels have closed."""
         parts = row.state.parts if payment_waits(row.state) else ()
         keys = frozenset(part.key for part in parts if not self._htlcs.is_claimable(part.key))
@@ -617,14 +617,14 @@ class PaymentReceiver:
         self._expiry.on_tick()
         tick = receive.CheckTimeouts(self._runtime.now(), self._htlcs.late_height)
         for payment_hash in list(self._waiting):
-            row = self._doubted(self._stranded(self._open[payment_hash]))
+            row = self._note_doubt(self._note_closed_parts(self._open[payment_hash]))
             # after a start no failure can be sent before the peer is back, and then it may prove the database stale
             if not row.is_in_doubt and not all(
                 each and each.is_broadcast_unsafe for each in self._channels_of(row)
             ):
                 self._advance(row, tick)
 
-    def _doubted(self, row: InvoiceRecord) -> InvoiceRecord:
+    def _note_doubt(self, row: InvoiceRecord) -> InvoiceRecord:
         """Store whether a held payment is only in stale channels. The flag outlives those channels."""
         if row.state.status != receive.IncomingPhase.HELD.value:
             return row

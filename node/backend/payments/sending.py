@@ -656,7 +656,7 @@ class PaymentSender:
         if _is_outdated(request, outgoing.payment):
             self._channels.tell(partial(self._advance, outgoing, send.StartPayment(self._runtime.now())))
         elif not isinstance(found, str):
-            self._found(outgoing, found)
+            self._on_routes_found(outgoing, found)
         elif peers or (request.can_retry and not (is_full and code is ErrorCode.INSUFFICIENT_BALANCE)):
             cause = send.NoRouteFound(found, code, may_pass=True, awaited_peers=peers)
             self._channels.tell(
@@ -670,7 +670,7 @@ class PaymentSender:
             self._channels.tell(partial(self._advance, outgoing, send.NoRouteFound(found, code)))
         yield ANSWER_US
 
-    def _found(self, outgoing: PaymentRecord, found: tuple[Route, ...]) -> None:
+    def _on_routes_found(self, outgoing: PaymentRecord, found: tuple[Route, ...]) -> None:
         answer = send.RoutesFound(
             routes=found,
             height=self._htlcs.late_height,

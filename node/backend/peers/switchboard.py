@@ -163,7 +163,7 @@ class Switchboard:
         # bolt1.messages.connection
         if peer.session is not None:  # the newest wins
             have_dials_crossed = self._runtime.monotonic() - peer.session.since_s < CROSSED_DIALS_S
-            self._down(peer, peer.session, is_our_fault=have_dials_crossed)
+            self._on_session_down(peer, peer.session, is_our_fault=have_dials_crossed)
             old, peer.session = peer.session, None
             old.link.end_session(old, "replaced")
         self._held_until_s.pop(session.node_id, None)
@@ -206,7 +206,7 @@ class Switchboard:
         peer.session = None
         log.info("peer_down", peer=session.node_id.hex(), session=session.name, cause=cause)
         is_our_fault = session.link.is_lost or session.link.draining or session.node_id in self._spares
-        self._down(peer, session, is_our_fault=is_our_fault)
+        self._on_session_down(peer, session, is_our_fault=is_our_fault)
         self.left(session.node_id)
         if (spare := self._spares.take(session.node_id)) is not None:
             self._begin(self.peers.setdefault(session.node_id, peer), spare.session)
@@ -218,7 +218,7 @@ class Switchboard:
         if self.session_of(node_id) is None and not self._channels.of_peer(node_id):
             self.peers.pop(node_id, None)
 
-    def _down(self, peer: TrackedPeer, session: Session, *, is_our_fault: bool) -> None:
+    def _on_session_down(self, peer: TrackedPeer, session: Session, *, is_our_fault: bool) -> None:
         peer.left_s = self._runtime.monotonic()
         self.on_disconnected(peer.node_id, is_our_fault)
         self._events.emit("peer", peer)

@@ -152,7 +152,7 @@ class ChannelRecovery:
             self._catch_up(each, backup.height)
         by_id = self._channels.by_id
         missing = [each for each in backup.channels if each.channel_id not in by_id]
-        lost = await self._unknown(missing) if missing else []
+        lost = await self._unknown_channels(missing) if missing else []
         taken = [each for each in lost if each.channel_id not in by_id]
         if taken and not self._predates_a_channel(backup):
             self._channels.mark_database_stale()
@@ -192,11 +192,13 @@ class ChannelRecovery:
             return False
         return not funding.height and rescan_height(kept, height) < funding.first_height
 
-    async def _unknown(self, channels: list[ChannelBackup]) -> list[ChannelBackup]:
+    async def _unknown_channels(self, channels: list[ChannelBackup]) -> list[ChannelBackup]:
         await self._journal.stored()  # the row of a channel that was just forgotten is gone
         while True:
             try:
-                return await self._runtime.run_blocking("store", partial(_unknown, self._store, channels))
+                return await self._runtime.run_blocking(
+                    "store", partial(_unknown_channels, self._store, channels)
+                )
             except StoreUnavailable:
                 await asyncio.sleep(RETRY_S)
 
@@ -210,7 +212,7 @@ class ChannelRecovery:
             self._dialler.know(kept.node_id, kept.address)
 
 
-def _unknown(store: Store, channels: Iterable[ChannelBackup]) -> list[ChannelBackup]:
+def _unknown_channels(store: Store, channels: Iterable[ChannelBackup]) -> list[ChannelBackup]:
     return [each for each in channels if not CHANNEL_OF_ID.read(store, each.channel_id)]
 
 

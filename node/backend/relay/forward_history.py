@@ -63,8 +63,8 @@ class ForwardHistory:
         named: Sequence[relay.OutgoingChannel] = ()
         if payload.short_channel_id is not None:
             named = self._lookup(payload.short_channel_id, htlc.key.channel_id)
-        out_channel = self._named(named[0].channel_id) if named else 0
-        ends = self._named(htlc.key.channel_id), out_channel
+        out_channel = self._short_channel_id_of(named[0].channel_id) if named else 0
+        ends = self._short_channel_id_of(htlc.key.channel_id), out_channel
         amounts = htlc.amount_msat, min(payload.amt_to_forward or 0, htlc.amount_msat)
         is_temporary = bool(named) and isinstance(failure, TemporaryChannelFailure)
         self._books.forward_failed(
@@ -108,9 +108,9 @@ class ForwardHistory:
     def _ends(self, circuit: forward.ForwardCircuit, channel_id: ChannelId | None = None) -> tuple[int, int]:
         if circuit.downstream is not None:
             channel_id = circuit.downstream.channel_id
-        return self._named(circuit.upstream.channel_id), self._named(channel_id)
+        return self._short_channel_id_of(circuit.upstream.channel_id), self._short_channel_id_of(channel_id)
 
-    def _named(self, channel_id: ChannelId | None) -> int:
+    def _short_channel_id_of(self, channel_id: ChannelId | None) -> int:
         record = None if channel_id is None else self._channels.by_id.get(channel_id)
         return 0 if record is None else record.channel.short_channel_id or record.channel.alias
 

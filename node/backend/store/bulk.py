@@ -50,7 +50,7 @@ def combined(statements: Statements) -> Iterator[Statement]:
             if _repeats_a_key(sql, some):
                 yield from ((sql, row) for row in some)
             else:
-                yield _widened(sql, len(some)), tuple(chain.from_iterable(some))
+                yield _multi_row_sql(sql, len(some)), tuple(chain.from_iterable(some))
 
 
 def _repeats_a_key(sql: str, rows: Sequence[Parameters]) -> bool:
@@ -67,7 +67,7 @@ def _table_of(sql: str) -> str | None:
 
 
 @lru_cache(maxsize=MAX_KNOWN)
-def _widened(sql: str, count: int) -> str:
+def _multi_row_sql(sql: str, count: int) -> str:
     if sql in _DELETES:
         head, key = sql.split(" WHERE ")
         return f"{head} WHERE {' OR '.join([f'({key})'] * count)}"

@@ -65,17 +65,19 @@ async def _lead(
     patience_s = None if standby else PATIENCE_PERIODS * config.lease_s
     reporter = None
     try:
-        known = await _prepared(config, runtime, lease, _DatabaseRetries(runtime, patience_s, on_error))
+        known = await _prepare_database(
+            config, runtime, lease, _DatabaseRetries(runtime, patience_s, on_error)
+        )
         seed = _checked_seed(config, known, standby=standby)
         reporter = None if seed is None else StandbyReporter(config, runtime, seed, start_check)
-        await _taken(
+        await _take_lease(
             lease,
             runtime,
             _DatabaseRetries(runtime, patience_s, on_error),
             _StandbyWatermark(config, runtime, None if seed is None else _node_id(seed)),
             partial(_stand_by, lease, reporter, waiting),
         )
-        store = await _opened(config, runtime, lease)
+        store = await _open_store(config, runtime, lease)
     except BaseException:
         lease.give_up()
         await runtime.run_blocking(LANE, lease.release)  # after what is under way there
@@ -148,7 +150,7 @@ class _StandbyWatermark:
         self._is_behind = is_behind
 
 
-async def _prepared(
+async def _prepare_database(
     config: BackendConfig, runtime: Runtime, lease: LeaderLease, retries: _DatabaseRetries
 ) -> bytes | None:
     """The id of the node in the database; a server that is just starting is waited for."""
@@ -183,14 +185,14 @@ async def _stand_by(lease: LeaderLease, reporter: StandbyReporter | None, waitin
     )
 
 
-async def _opened(config: BackendConfig, runtime: Runtime, lease: LeaderLease) -> PostgresStore:
+async def _open_store(config: BackendConfig, runtime: Runtime, lease: LeaderLease) -> PostgresStore:
     try:
         return await runtime.run_blocking(LANE, lambda: PostgresStore(config.database, lease))
     except psycopg.Error as error:
         raise refusal(error) from error
 
 
-async def _taken(
+async def _take_lease(
     lease: LeaderLease,
     runtime: Runtime,
     retries: _DatabaseRetries,

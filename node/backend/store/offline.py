@@ -62,7 +62,7 @@ class _SqliteMeta:
         self._path = config.directory / DATABASE
 
     @contextmanager
-    def _connected(self) -> Iterator[sqlite3.Connection]:
+    def _connection(self) -> Iterator[sqlite3.Connection]:
         uri = f"{self._path.absolute().as_uri()}?mode=rw"
         try:
             with closing(sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_S, isolation_level=None)) as db:
@@ -79,11 +79,11 @@ class _SqliteMeta:
     def read(self, *patterns: str) -> dict[str, bytes]:
         if not self._path.exists():
             return {}
-        with self._connected() as db:
+        with self._connection() as db:
             return dict(db.execute(_select(len(patterns), "?"), patterns).fetchall())
 
     def has_channels(self) -> bool:
-        with self._connected() as db:
+        with self._connection() as db:
             return bool(db.execute(HAS_CHANNELS).fetchone()[0])
 
     def reserve(self) -> None:
@@ -94,7 +94,7 @@ class _SqliteMeta:
         SqliteStore(self._path).close()
 
     def replace(self, key: str, old: bytes | None, new: bytes) -> None:
-        with self._connected() as db:
+        with self._connection() as db:
             db.execute("PRAGMA synchronous=FULL")
             db.execute("BEGIN EXCLUSIVE")
             _check_unchanged(dict(db.execute(_select(1, "?"), (key,)).fetchall()).get(key), old)
@@ -107,7 +107,7 @@ class _PostgresMeta:
         self._url, self._lease_s = config.database, config.lease_s
 
     @contextmanager
-    def _connected(self) -> "Iterator[PostgresConnection]":
+    def _connection(self) -> "Iterator[PostgresConnection]":
         try:
             import psycopg  # noqa: PLC0415 - needs an extra
         except ImportError as error:
@@ -121,17 +121,17 @@ class _PostgresMeta:
             raise lease.refusal(error) from error
 
     def read(self, *patterns: str) -> dict[str, bytes]:
-        with self._connected() as db:
+        with self._connection() as db:
             if db.execute("SELECT to_regclass('lease')").fetchone() == (None,):
                 return {}
             return dict(db.execute(_select(len(patterns), "%s").encode(), patterns).fetchall())
 
     def has_channels(self) -> bool:
-        with self._connected() as db:
+        with self._connection() as db:
             return bool(db.execute(HAS_CHANNELS).fetchall()[0][0])
 
     def reserve(self) -> None:
-        with self._connected() as db:
+        with self._connection() as db:
             from node.backend.store import lease, postgres_store  # noqa: PLC0415 - needs an extra
 
             postgres_store.prepare(self._url)
@@ -145,7 +145,7 @@ class _PostgresMeta:
                 db.execute("SELECT pg_sleep(%s)", (min(left_s, 0.5),))
 
     def replace(self, key: str, old: bytes | None, new: bytes) -> None:
-        with self._connected() as db, db.transaction():
+        with self._connection() as db, db.transaction():
             from node.backend.store import lease  # noqa: PLC0415 - needs an extra
 
             ((_, _, holder, left_s),) = db.execute(f"{lease.READ} FOR UPDATE").fetchall()

@@ -28,13 +28,13 @@ class PostgresPipeline:
 
     def commit(self, statements: Iterable[Statement]) -> bytes | None:
         """All or none of them, durably; the first value that one returned. Raises psycopg's errors."""
-        commands = [(sql, *_dumped(row)) for sql, row in statements]
+        commands = [(sql, *_dump_row(row)) for sql, row in statements]
         pgconn = self.db.pgconn
         try:
             pgconn.enter_pipeline_mode()
             pgconn.send_query_params(b"BEGIN", None)
             for sql, values, formats in commands:
-                pgconn.send_query_prepared(self._prepared(sql), values, formats)
+                pgconn.send_query_prepared(self._prepare_statement(sql), values, formats)
             results = self._answers()
             pgconn.send_query_params(b"COMMIT" if _error(results) is None else b"ROLLBACK", None)
             results += self._answers()
@@ -47,11 +47,11 @@ class PostgresPipeline:
             raise error
         return next((result.get_value(0, 0) for result in results if result.ntuples), None)
 
-    def _prepared(self, sql: str) -> bytes:
+    def _prepare_statement(self, sql: str) -> bytes:
         name = self._names.get(sql)
         if name is None:
             name = self._names[sql] = b"lnnode_%d" % next(self._numbers)
-            self.db.pgconn.send_prepare(name, _numbered(sql))
+            self.db.pgconn.send_prepare(name, _number_placeholders(sql))
         return name
 
     def _answers(self) -> list[PGresult]:
@@ -89,12 +89,12 @@ def _error(results: Iterable[PGresult]) -> errors.Error | None:
     return None
 
 
-def _numbered(sql: str) -> bytes:
+def _number_placeholders(sql: str) -> bytes:
     first, *rest = re.split(r"\?|%s", sql)
     return (first + "".join(f"${number}{part}" for number, part in enumerate(rest, 1))).encode()
 
 
-def _dumped(row: Iterable[object]) -> tuple[list[bytes], list[int]]:
+def _dump_row(row: Iterable[object]) -> tuple[list[bytes], list[int]]:
     """The server takes each parameter's type from its column."""
     values, formats = [], []
     for value in row:

@@ -68,7 +68,7 @@ def _prepare(db: PostgresConnection) -> bytes | None:
             raise Refused("database: belongs to another program; name a database of its own")
         if ours is None:
             turn = leases.CREATE_TURN.format(name=turn_of(SCHEMA_VERSION))
-            for statement in (*_translated(SCHEMA).split(";"), leases.CREATE, leases.BEGIN, turn):
+            for statement in (*_translate_sql(SCHEMA).split(";"), leases.CREATE, leases.BEGIN, turn):
                 db.execute(statement.encode())
             db.execute("INSERT INTO meta VALUES (%s, %s)", (VERSION_KEY, bytes([SCHEMA_VERSION])))
     migrations.check_version(_version(db), "database")  # an older one is migrated once we hold the lease
@@ -82,7 +82,7 @@ def is_transient_error(error: psycopg.Error) -> bool:
     return is_connection or (error.sqlstate or "").startswith(TRANSIENT_CLASSES)
 
 
-def _translated(sql: str) -> str:
+def _translate_sql(sql: str) -> str:
     """Translate SQLite's types and placeholders to PostgreSQL's."""
     for ours, theirs in (*TYPES, ("?", "%s")):
         sql = sql.replace(ours, theirs)
@@ -122,7 +122,7 @@ class PostgresStore(Store):
             return
 
         def run(sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
-            done = db.execute(_translated(sql).encode(), parameters or None)
+            done = db.execute(_translate_sql(sql).encode(), parameters or None)
             return done.fetchall() if done.description else []
 
         db.silence_s = MAX_MIGRATION_SILENCE_S

@@ -78,7 +78,7 @@ class _DatabaseMove:
 
     def to_postgres(self) -> None:
         if self._live_engine() == SQLITE:
-            position = self._checked(self._sqlite)
+            position = self._check_source(self._sqlite)
             wipe = [f"TRUNCATE {name}" for name in TABLES if name != META.name]
             wipe.append(f"{META.delete_all} WHERE key <> '{VERSION_KEY}'")
             claim: Statements = [
@@ -94,14 +94,14 @@ class _DatabaseMove:
             self._copy(self._sqlite, self._postgres)
             self._commit(self._sqlite, [(META.put, [(MOVED, self._id)])], "SQLite is retired")
         else:
-            self._checked(self._postgres)
+            self._check_source(self._postgres)
         self._commit(self._postgres, [(META.delete, [(HANDOVER,)])], "PostgreSQL has the node")
         Watermark(self._config.directory, POSTGRES).witness(self._node_id, self._postgres.position)
 
     def to_sqlite(self) -> None:
         sqlite, postgres = self._sqlite, self._postgres
         if self._live_engine() == POSTGRES:
-            self._checked(postgres)
+            self._check_source(postgres)
             # An interrupted move may have left a mark that depends on the SQLite file, which is wiped next.
             self._commit(postgres, [(META.delete, [(HANDOVER,)])], "PostgreSQL is locked")
             sqlite.found = postgres.position  # its count goes on from there
@@ -114,7 +114,7 @@ class _DatabaseMove:
                 sqlite, [(META.delete, [(MOVED,)])], "SQLite has the node, and PostgreSQL is retired"
             )
         else:
-            self._checked(sqlite)
+            self._check_source(sqlite)
         position = CommitPosition(sqlite.found.epoch, sqlite.position.commits)
         Watermark(self._config.directory, SQLITE).witness(self._node_id, position)
 
@@ -135,7 +135,7 @@ class _DatabaseMove:
             raise Refused(f"neither {path} nor PostgreSQL holds this node; check data_dir and the URL")
         return SQLITE if in_sqlite else POSTGRES
 
-    def _checked(self, source: Store) -> CommitPosition:
+    def _check_source(self, source: Store) -> CommitPosition:
         """Check that the source is the newest copy, or the move would make a stale one look current."""
         if source.meta(COPY) is not None:
             raise Refused(

@@ -156,10 +156,10 @@ class TowerUploader:
             try:
                 await self._work()
             except (OSError, MalformedMessage, Refused) as error:
-                self._failed(str(error) or "no connection in time")
+                self._note_failure(str(error) or "no connection in time")
             except Exception:  # whatever a tower sends must not stop the backend
                 log.exception("internal_error", tower=self.name)
-                self._failed("internal error, see the log")
+                self._note_failure("internal error, see the log")
             else:
                 if self.failure:
                     log.info("tower_back", tower=self.name)
@@ -169,7 +169,7 @@ class TowerUploader:
                 continue
             await asyncio.sleep(min(RETRY_MOST_S, RETRY_FIRST_S * 2 ** min(self._failures - 1, 16)))
 
-    def _failed(self, why: str) -> None:
+    def _note_failure(self, why: str) -> None:
         if not self.failure:
             self.working_s = self._runtime.monotonic()
         if why != self.failure:
@@ -227,7 +227,7 @@ class TowerUploader:
             if done and session.index in self.sessions:  # unless it was forgotten meanwhile
                 self.sessions[session.index] = replace(self.sessions[session.index], applied=applied + done)
                 self._advance(wanted[done - 1].number, done)
-                self._answered()
+                self._note_answer()
 
     def _advance(self, position: int, count: int) -> None:
         record = self.record
@@ -235,7 +235,7 @@ class TowerUploader:
             record, position=max(record.position, position), backed_up=record.backed_up + count
         )
 
-    def _answered(self) -> None:
+    def _note_answer(self) -> None:
         self.contact_s, self.has_answered = self._runtime.monotonic(), True
 
     async def _session(self, feerate_per_kw: int) -> SessionRecord:
@@ -275,7 +275,7 @@ class TowerUploader:
                 raise Refused(f"it refuses a session: {wtwire.code_name(reply.code)}; it may be full")
             with suppress(TimeoutError):
                 await stream.ended()  # until then, LND refuses another connection of this session
-        self._answered()
+        self._note_answer()
         if not session.is_accepted:
             self._keep(session := replace(session, is_accepted=True))
             self.record = replace(self.record, sessions_created=self.record.sessions_created + 1)

@@ -103,7 +103,11 @@ def receive_closing_complete(
     )
     tx = signed_closing(close, commitments.side(ch, local=True), signature, signatures[variant])
     # bolt2.closing_complete.answer
-    return _bounded(agreed(ch, tx)), (StoreChannel(), SendMessage(answer), PublishTx(tx, "mutual close"))
+    return _keep_newest_closes(agreed(ch, tx)), (
+        StoreChannel(),
+        SendMessage(answer),
+        PublishTx(tx, "mutual close"),
+    )
 
 
 def receive_closing_sig(ch: Channel, message: ClosingSig, keys: ChannelKeys) -> tuple[Channel, Effects]:
@@ -130,9 +134,12 @@ def receive_closing_sig(ch: Channel, message: ClosingSig, keys: ChannelKeys) -> 
     own = secp.sign(keys.funding_secret, close.sighash)
     tx = signed_closing(close, commitments.side(ch, local=True), own, signature)
     after = agreed(replace(ch, closing=replace(ch.closing, offer=None)), tx)
-    return _bounded(after), (StoreChannel(), PublishTx(tx, "mutual close"))  # bolt2.closing_sig.publish
+    return _keep_newest_closes(after), (
+        StoreChannel(),
+        PublishTx(tx, "mutual close"),
+    )  # bolt2.closing_sig.publish
 
 
-def _bounded(ch: Channel) -> Channel:
+def _keep_newest_closes(ch: Channel) -> Channel:
     assert ch.closing is not None, "a close was just agreed on"
     return replace(ch, closing=replace(ch.closing, txs=ch.closing.txs[-MAX_CLOSES:]))

@@ -133,13 +133,13 @@ def receive_construction(
     sends = () if reply is None else (SendMessage(reply),)
     if tx is None:
         return updated(ch, replace(attempt, construction=state)), sends
-    ch = updated(_checked(ch, tx), replace(attempt, construction=None, signing=Signing(tx)))
+    ch = updated(_check_transaction(ch, tx), replace(attempt, construction=None, signing=Signing(tx)))
     signs = (SignContribution(tx),) if tx.local_inputs else ()
     # bolt2.dual_commitment_signed.ours
     return ch, (StoreChannel(), *signs, *sends, SendMessage(commitment_signed(ch, tx, keys)))
 
 
-def _checked(ch: Channel, tx: SharedTransaction) -> Channel:
+def _check_transaction(ch: Channel, tx: SharedTransaction) -> Channel:
     """Raise NegotiationFailed unless we can take part in it. The result waits for enough confirmations."""
     dual, _ = current(ch)
     if any(each.tx.txid == tx.txid for each in dual.signed):
@@ -231,7 +231,7 @@ def sign(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
         inactive = (*ch.splicing.inactive, fundings.current(funded))
         ch = replace(ch, splicing=replace(ch.splicing, inactive=inactive))
     ch = replace(ch, dual=replace(dual, attempt=None, signed=(*dual.signed, signing)))
-    ch, effects = _completed(ch, signing) if signing.is_complete else (ch, ())
+    ch, effects = _complete_attempt(ch, signing) if signing.is_complete else (ch, ())
     # bolt2.dual_tx_signatures.remember
     return ch, (StoreChannel(), SendMessage(message), WatchFundings(), *effects)
 
@@ -266,10 +266,10 @@ def receive_signatures(
         return ch, ()
     signing = signatures.receive(known, message)
     signed = tuple(signing if each is known else each for each in dual.signed)
-    return stored(_completed(replace(ch, dual=replace(dual, signed=signed)), signing))
+    return stored(_complete_attempt(replace(ch, dual=replace(dual, signed=signed)), signing))
 
 
-def _completed(ch: Channel, signing: Signing) -> tuple[Channel, Effects]:
+def _complete_attempt(ch: Channel, signing: Signing) -> tuple[Channel, Effects]:
     """Both sides have signed: it is the best candidate now, unless an earlier one has confirmed."""
     funding = fundings.at(ch, (signing.tx.txid, signing.tx.funding_index))
     if funding is not None and not ch.funded.funding.height and ch.spent is None and not ch.ready.sent:

@@ -60,10 +60,12 @@ def step(
             after, effects = usual(ch, event)
             return after, effects if after.phase in ENDED else reconnection.with_next_funding(after, effects)
         case _:
-            return _unsigned(ch, event, keys) if ch.phase in OPENING and dual.is_committed else None
+            return (
+                _step_while_unsigned(ch, event, keys) if ch.phase in OPENING and dual.is_committed else None
+            )
 
 
-def _unsigned(ch: Channel, event: events.ChannelInput, keys: ChannelKeys) -> Result | None:
+def _step_while_unsigned(ch: Channel, event: events.ChannelInput, keys: ChannelKeys) -> Result | None:
     """Between our commitment_signed and our tx_signatures, an opening channel is stored and outlives its connection."""
     match event:
         case events.PeerDisconnected() | events.SessionHeld():
@@ -166,7 +168,7 @@ def settle(ch: Channel, event: events.ChannelInput, keys: ChannelKeys) -> Result
     if ch.phase in OPENING:
         return ch, ()
     ch, effects = (ch, ()) if ch.phase in _GONE else on_chain.followed(ch, keys)
-    ch, ended = _overtaken(ch)
+    ch, ended = _drop_overtaken_attempt(ch)
     if isinstance(event, events.NewBlock) and ch.phase not in _GONE:
         ch, pruned = on_chain.block(ch)
         ended += pruned
@@ -176,7 +178,7 @@ def settle(ch: Channel, event: events.ChannelInput, keys: ChannelKeys) -> Result
 _GONE = frozenset({ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN})
 
 
-def _overtaken(ch: Channel) -> Result:
+def _drop_overtaken_attempt(ch: Channel) -> Result:
     dual = ch.dual
     assert dual is not None, "the channel is dual-funded"
     if ch.phase in ENDED:

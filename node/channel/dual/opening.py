@@ -59,7 +59,7 @@ def open_outgoing(
         max_fee_sat=funding_params.max_fee_sat,
     )
     ch = _dual(ch, context, DualFunding(terms=funding_params, attempt=attempt, command_id=request.command_id))
-    message = _converted(
+    message = _convert_message(
         opening.open_message(ch, request, keys),
         bolt2.OpenChannel2,  # bolt2.open_channel2.our_fields
         funding_feerate_perkw=feerate_per_kw,
@@ -80,11 +80,11 @@ def open_incoming(
 ) -> tuple[Channel | None, Effects]:
     """As `opening.open_incoming`. If we contribute, accept_channel2 waits for the wallet."""
     if not context.features.dual_fund:
-        return _refused(message, "option_dual_fund is not negotiated")
+        return _refuse_open(message, "option_dual_fund is not negotiated")
     if message.funding_feerate_perkw < MIN_FEERATE_PER_KW:  # bolt2.open_channel2.feerate
-        return _refused(message, f"funding_feerate_perkw is below {MIN_FEERATE_PER_KW}")
+        return _refuse_open(message, f"funding_feerate_perkw is below {MIN_FEERATE_PER_KW}")
     dust_limits = message.dust_limit_satoshis, context.params.dust_limit_sat
-    offer = _converted(
+    offer = _convert_message(
         message,
         bolt2.OpenChannel,  # bolt2.open_channel2.as_version_1
         push_msat=message.push_msat or 0,
@@ -125,7 +125,7 @@ def accept(ch: Channel, contribution: Contribution, keys: ChannelKeys) -> tuple[
     ch = replace(
         ch, dual=replace(dual, terms=funding_params), funding_sat=ch.funding_sat + funding_params.amount_sat
     )
-    message = _converted(
+    message = _convert_message(
         opening.accept_message(ch, keys),
         bolt2.AcceptChannel2,  # bolt2.accept_channel2.our_fields
         funding_satoshis=funding_params.amount_sat,
@@ -148,7 +148,7 @@ def receive_accept(
             f"funding_satoshis would make the channel larger than {attempts.max_capacity_sat(ch, policy)}"
         )
     dust_limit_sat = max(message.dust_limit_satoshis, ch.local.dust_limit_sat)
-    answer = _converted(
+    answer = _convert_message(
         message,
         bolt2.AcceptChannel,  # bolt2.accept_channel2.as_version_1
         channel_reserve_satoshis=attempts.reserve_sat(ch.funding_sat, dust_limit_sat),
@@ -184,11 +184,11 @@ def _with_channel_id(ch: Channel) -> tuple[Channel, AssignChannelId]:
     return replace(ch, channel_id=channel_id), AssignChannelId(ch.channel_id, channel_id)
 
 
-def _refused(message: bolt2.OpenChannel2, reason: str) -> tuple[None, Effects]:
+def _refuse_open(message: bolt2.OpenChannel2, reason: str) -> tuple[None, Effects]:
     return None, (SendMessage(unknown_channel_error(message.temporary_channel_id, reason)),)
 
 
-def _converted(message: Message, kind: type[M], **others: object) -> M:
+def _convert_message(message: Message, kind: type[M], **others: object) -> M:
     """A message of the other version, with the fields that both have."""
     return kind(
         **{name: value for name, value in asdict(message).items() if name in kind.__struct_fields__} | others

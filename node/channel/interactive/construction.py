@@ -93,10 +93,10 @@ def receive(
                 state, outputs=tuple(each for each in state.outputs if each.serial_id != serial_id)
             )
         case bolt2.TxComplete() if state.is_complete_sent:  # bolt2.tx_complete.consecutive
-            return state, None, _completed(state)
+            return state, None, _complete_transaction(state)
     state, reply = _our_turn(state)
     is_complete = state.is_complete_sent and isinstance(message, bolt2.TxComplete)
-    return state, reply, _completed(state) if is_complete else None
+    return state, reply, _complete_transaction(state) if is_complete else None
 
 
 def _serial_ids(parameters: TxParameters, seed: bytes, count: int) -> list[int]:
@@ -196,7 +196,7 @@ def _check_removable(added: tuple[AddedInput, ...] | tuple[AddedOutput, ...], se
         raise NegotiationFailed(f"serial_id {serial_id} is nothing that the peer has added")
 
 
-def _completed(state: Construction) -> SharedTransaction:
+def _complete_transaction(state: Construction) -> SharedTransaction:
     parameters = state.parameters
     tx = SharedTransaction(
         parameters,

@@ -242,7 +242,7 @@ def _of_revoked(ch: Channel, spent: FundingSpend) -> Iterator[ClaimableOutput]:
         )
         wanted.append((script, points.revocation))  # bolt5.revoked.htlcs
     txid = spent.txid
-    for index, output, (script, item) in _matched(spent, wanted):
+    for index, output, (script, item) in _match_outputs(spent, wanted):
         yield ClaimableOutput(
             what="penalty",
             txid=txid,
@@ -267,7 +267,7 @@ def _to_local(ch: Channel, spent: FundingSpend, point: bytes) -> Iterator[Claima
     points = commitments.points(ch, point, local=True)
     delay = ch.remote.to_self_delay
     script = scripts.to_local(points.revocation, delay, points.holder_delayed)
-    for index, output, _ in _matched(spent, [(script, None)]):
+    for index, output, _ in _match_outputs(spent, [(script, None)]):
         yield ClaimableOutput(
             what="to_local",  # bolt5.ours.balance
             txid=spent.txid,
@@ -359,7 +359,7 @@ def deadline_of(htlc: Htlc, *, is_offered: bool) -> int:
     return htlc.cltv_expiry + (MIN_DELTA_BLOCKS if is_offered else 0) - REORGANISATION_BLOCKS
 
 
-def _matched(
+def _match_outputs(
     spent: FundingSpend, wanted: Sequence[tuple[bytes, Wanted]]
 ) -> Iterator[tuple[int, TxOut, tuple[bytes, Wanted]]]:
     """Match the commitment's outputs to scripts. Equal scripts are matched one to one."""

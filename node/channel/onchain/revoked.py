@@ -50,7 +50,7 @@ _DECODER_OF_010 = Decoder(LegacyRevokedCommitment)
 def leaving(ch: Channel) -> tuple[RevocationLogEntry, ...]:
     """HTLCs that the peer's commitments will not hold any more, once it has revoked the present one."""
     return tuple(
-        RevocationLogEntry(htlc.since_commitment, _kept(htlc, offered=offered))
+        RevocationLogEntry(htlc.since_commitment, _revoked_htlc(htlc, offered=offered))
         for htlcs, offered in ((ch.offered, True), (ch.received, False))
         for htlc in htlcs.values()
         if htlc.state is LEAVES[offered] and htlc.amount_msat >= ch.remote.dust_limit_sat * 1_000
@@ -67,7 +67,7 @@ def htlcs_of_commitment(
     """The HTLCs of the peer's commitment `number`, from the log, the channel and release 0.1.0's row."""
     found = [each.htlc for row in gone for each in _DECODER.decode(row) if each.first <= number]
     found += [
-        _kept(htlc, offered=offered)
+        _revoked_htlc(htlc, offered=offered)
         for htlcs, offered in ((ch.offered, True), (ch.received, False))
         for htlc in htlcs.values()
         if htlc.since_commitment <= number
@@ -78,5 +78,5 @@ def htlcs_of_commitment(
     return tuple(found)
 
 
-def _kept(htlc: Htlc, *, offered: bool) -> RevokedHtlc:
+def _revoked_htlc(htlc: Htlc, *, offered: bool) -> RevokedHtlc:
     return RevokedHtlc(offered, hash_in_script(htlc.payment_hash), htlc.cltv_expiry)

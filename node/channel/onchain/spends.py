@@ -162,7 +162,7 @@ def block(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     if not _is_over(ch, spent, ours):
         return ch, (StoreChannel(), *told) if told else ()
     # HTLCs that the chain did not resolve: no preimage can come any more
-    ch, last = _report_failed(ch, _undecided(ch))
+    ch, last = _report_failed(ch, _undecided_htlc_ids(ch))
     settled = [
         ReceivedHtlcRemoved(h.id, isinstance(h.resolution, FulfillResolution)) for h in ch.received.values()
     ]
@@ -176,7 +176,7 @@ def block(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
     )
 
 
-def _undecided(ch: Channel) -> list[int]:
+def _undecided_htlc_ids(ch: Channel) -> list[int]:
     """Offered HTLCs whose outcome has not been reported yet."""
     open_ended = (h.id for h in ch.offered.values() if not isinstance(h.resolution, FulfillResolution))
     return [htlc_id for htlc_id in open_ended if htlc_id not in ch.given_up]
@@ -210,7 +210,9 @@ def _without_output(ch: Channel) -> Iterator[int]:
             offered, _ = views.select(ch, states, local=local)
             there |= {htlc.id for htlc in offered if htlc.amount_msat >= trimmed_below_msat}
     yield from (
-        htlc_id for htlc_id in _undecided(ch) if htlc_id not in there and not _may_arrive(ch, htlc_id)
+        htlc_id
+        for htlc_id in _undecided_htlc_ids(ch)
+        if htlc_id not in there and not _may_arrive(ch, htlc_id)
     )
 
 
@@ -233,7 +235,7 @@ def _timed_out_htlcs(ch: Channel, spent: FundingSpend, ours: Collection[Claimabl
     if spent.kind not in KNOWN_COMMITMENT_KINDS:
         return
     places = {claim.htlc_id: claim.output_index for claim in ours if claim.htlc_id is not None}
-    for htlc_id in _undecided(ch):  # bolt5.htlcs.absent_fulfilled
+    for htlc_id in _undecided_htlc_ids(ch):  # bolt5.htlcs.absent_fulfilled
         if htlc_id not in places and _may_arrive(ch, htlc_id):
             continue
         # an HTLC without an output is resolved by the commitment; otherwise its output's spend must be as
@@ -249,7 +251,7 @@ def _is_over(ch: Channel, spent: FundingSpend, ours: Collection[ClaimableOutput]
     second = [(each.height, each.spent_height) for each in spent.second]
     heights = [spent.height, *spent.outputs.values(), *(height for pair in second for height in pair)]
     # wait for the expiry of received HTLCs and of unresolved offered ones: a preimage may still come
-    waiting = (*ch.received.values(), *(ch.offered[htlc_id] for htlc_id in _undecided(ch)))
+    waiting = (*ch.received.values(), *(ch.offered[htlc_id] for htlc_id in _undecided_htlc_ids(ch)))
     expiry = max((htlc.cltv_expiry for htlc in waiting), default=0)
     calm_blocks = ch.height - max(*heights, expiry) + 1
     txid = spent.txid

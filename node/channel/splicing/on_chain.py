@@ -34,16 +34,20 @@ def funding_event(
     is_current = ch.funding is not None and funding.outpoint == ch.funding.outpoint
     match event:
         case events.FundingSpent():
-            return _spent(ch, funding, event, keys)
+            return _on_funding_spent(ch, funding, event, keys)
         case events.FundingUnspent():
             return chain.funding_unspent(ch, keys) if fundings.spend_of(ch, funding) else (ch, ())
         case events.FundingConflictConfirmed():
             is_splice = funding.index and event.outpoint is not None
             return _double_spent(ch, funding, keys) if is_splice else chain.funding_double_spent(ch)
         case events.SpliceConflicted():
-            return _conflicted(ch, funding, event.height, keys, policy)
+            return _on_splice_conflict(ch, funding, event.height, keys, policy)
         case events.FundingConfirmed():
-            return chain.funding_confirmed(ch, event) if is_current else _confirmed(ch, funding, event, keys)
+            return (
+                chain.funding_confirmed(ch, event)
+                if is_current
+                else _on_funding_confirmed(ch, funding, event, keys)
+            )
         case events.FundingUnconfirmed() if is_current:
             return chain.funding_unconfirmed(ch)
         case events.FundingUnconfirmed():
@@ -52,7 +56,7 @@ def funding_event(
             return fundings.updated(ch, replace(funding, info=info)), (StoreChannel(),)
 
 
-def _confirmed(
+def _on_funding_confirmed(
     ch: Channel, funding: Funding, event: events.FundingConfirmed, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
     if ch.phase in _OVER:
@@ -72,7 +76,7 @@ def _confirmed(
     return _close_for(ch, keys, "a reorg replaced the locked splice by another of its candidates")
 
 
-def _conflicted(
+def _on_splice_conflict(
     ch: Channel, funding: Funding, height: int, keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     """A block has spent another input of a splice, or a reorg has undone that."""
@@ -98,7 +102,7 @@ def _close_for(ch: Channel, keys: ChannelKeys, reason: str) -> tuple[Channel, Ef
     return after, (StoreChannel(), *effects)
 
 
-def _spent(
+def _on_funding_spent(
     ch: Channel, funding: Funding, event: events.FundingSpent, keys: ChannelKeys
 ) -> tuple[Channel, Effects]:
     if ch.phase in _OVER:
@@ -187,7 +191,7 @@ def block(ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits) -> tu
     """At a new block: forget what no reorg can revive, act on deadlines, and broadcast the splices that are still wanted."""
     if ch.phase in _OVER:
         return ch, ()
-    after = outcomes.at_height(_pruned(ch), policy)
+    after = outcomes.at_height(_prune_fundings(ch), policy)
     stored = () if after is ch else (StoreChannel(),)
     after, effects = negotiation.expire(after)
     published = [PublishTx(tx, "splice") for tx in unconfirmed_txs(after)]
@@ -202,7 +206,7 @@ def block(ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits) -> tu
     return after, (*stored, *effects, *published, *more)
 
 
-def _pruned(ch: Channel) -> Channel:
+def _prune_fundings(ch: Channel) -> Channel:
     splicing = ch.splicing
     if not splicing.inactive:
         return ch

@@ -47,13 +47,13 @@ def normalised(ch: Channel, message: ChannelReestablish) -> ChannelReestablish:
     asked, number = message.next_funding, message.next_commitment_number
     if asked is None or ch.remote_next is not None or number != ch.funded.remote_commit.number:
         return message
-    if not number and _named(ch, asked.funding_txid) is None:
+    if not number and _splice_by_txid(ch, asked.funding_txid) is None:
         return message  # the peer has lost its data
     flagged = NextFunding(asked.funding_txid, RETRANSMIT)
     return replace(message, next_commitment_number=number + 1, next_funding=flagged)
 
 
-def _named(ch: Channel, txid: bytes) -> Funding | None:
+def _splice_by_txid(ch: Channel, txid: bytes) -> Funding | None:
     attempt = ch.splicing.attempt
     known = (*fundings.fundings(ch), *([attempt.funding] if attempt and attempt.funding else ()))
     return next((each for each in known if each.info.txid == txid and each.splice is not None), None)
@@ -77,7 +77,7 @@ def resume(ch: Channel, message: ChannelReestablish, keys: ChannelKeys) -> tuple
 
 def _resume_signing(ch: Channel, asked: NextFunding | None, keys: ChannelKeys) -> tuple[Channel, Effects]:
     attempt, effects = ch.splicing.attempt, Effects()
-    funding = None if asked is None else _named(ch, asked.funding_txid)
+    funding = None if asked is None else _splice_by_txid(ch, asked.funding_txid)
     if asked is not None and funding is not None:  # bolt2.channel_reestablish.next_funding
         if asked.retransmit_flags & RETRANSMIT:
             effects = signatures.commitment_again(ch, funding, keys)

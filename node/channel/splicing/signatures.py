@@ -178,7 +178,7 @@ def receive_signatures(
     if attempt is None or attempt.signing is None:
         return warn(ch, "tx_signatures for an unknown transaction")
     attempt, funding, signing = _pending(ch)
-    splice = SpliceTx(_checked(ch, funding, signing, message))
+    splice = SpliceTx(_check_tx_signatures(ch, funding, signing, message))
     return send_if_due(_with_funding(ch, attempt, replace(funding, splice=splice)), keys)
 
 
@@ -190,14 +190,14 @@ def _receive_second(
     if splice is None or splice.tx:  # repeated, or the chain was faster
         return _end_quiescence(ch, funding)
     try:
-        signing = _checked(ch, funding, splice.signing, message)
+        signing = _check_tx_signatures(ch, funding, splice.signing, message)
     except NegotiationFailed as failure:
         return warn(ch, str(failure))
     after, effects = _complete(ch, funding, signing, keys)
     return after, (StoreChannel(), *effects)
 
 
-def _checked(
+def _check_tx_signatures(
     ch: Channel, funding: Funding, signing: exchange.Signing, message: bolt2.TxSignatures
 ) -> exchange.Signing:
     signing = exchange.receive(signing, message)

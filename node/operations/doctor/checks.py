@@ -91,7 +91,7 @@ async def _backend(config: BackendConfig, now_s: float) -> AsyncIterator[Finding
     is_running, database, chain, running = await asyncio.gather(
         asyncio.to_thread(is_alive, config.admin),
         asyncio.to_thread(lambda: list(doctor_database.database(config, now_s + since_boot_s() - began_s))),
-        _collected(doctor_backend.chain(config, now_s)),
+        _collect(doctor_backend.chain(config, now_s)),
         asyncio.to_thread(lambda: list(doctor_backend.running(config))),
     )
     for name, address in (*leaders_ports(config), ("admin", config.admin)):
@@ -110,7 +110,7 @@ async def _backend(config: BackendConfig, now_s: float) -> AsyncIterator[Finding
         yield finding
 
 
-async def _collected(findings: AsyncIterator[Finding]) -> list[Finding]:
+async def _collect(findings: AsyncIterator[Finding]) -> list[Finding]:
     return [finding async for finding in findings]
 
 

@@ -33,7 +33,11 @@ async def examine(
     checks: list[Awaitable[list[Finding]]] = [
         *(_all(_member(each, info, links, now_s)) for each in everyone),
         *(_all(_balancer(each, node_id)) for each in balancers),
-        *(_all(_announced(each, node_id, socks)) for each in info["addresses"] if each not in balancers),
+        *(
+            _all(_check_announced_address(each, node_id, socks))
+            for each in info["addresses"]
+            if each not in balancers
+        ),
     ]
     found = [good(f"node {info['node_id']} leads in epoch {info['epoch']}"), *_whole(info, members)]
     return found + [finding for findings in await asyncio.gather(*checks) for finding in findings]
@@ -158,7 +162,7 @@ async def _balancer(address: str, node_id: bytes) -> AsyncIterator[Finding]:
         yield good(f"balancer: BOLT 8 handshake through {address}")
 
 
-async def _announced(address: str, node_id: bytes, socks: str) -> AsyncIterator[Finding]:
+async def _check_announced_address(address: str, node_id: bytes, socks: str) -> AsyncIterator[Finding]:
     is_onion = kind_of(address) == "onion"
     if is_onion and not socks:
         yield warn(

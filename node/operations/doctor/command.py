@@ -64,13 +64,13 @@ def doctor(
     now = SystemRuntime(lambda *_: None).now
     found: list[Finding] = []
     for path, who in patients.items():
-        found += _shown(
+        found += _print_findings(
             "" if config and not cluster else str(path), asyncio.run(examine(who, now())), quiet=quiet
         )
     for path in balancers:
-        found += _shown(str(path), _balancer(path), quiet=quiet)
+        found += _print_findings(str(path), _balancer(path), quiet=quiet)
     if cluster and backend and not any(finding.code == DatabaseUnavailable.code for finding in found):
-        found += _shown("cluster", _cluster(backend, through or [], socks, now()), quiet=quiet)
+        found += _print_findings("cluster", _cluster(backend, through or [], socks, now()), quiet=quiet)
     if worst(found) is Severity.BAD:
         raise typer.Exit(1)
 
@@ -120,7 +120,7 @@ def _cluster(config: BackendConfig, through: list[str], socks: str, now_s: float
     return [*found, *(doctor_backend.settings(config) if is_standby else ())]
 
 
-def _shown(title: str, found: list[Finding], *, quiet: bool) -> list[Finding]:
+def _print_findings(title: str, found: list[Finding], *, quiet: bool) -> list[Finding]:
     shown = [each for each in found if not (quiet and each.level is Severity.GOOD)]
     if title and shown:
         typer.secho(f"{title}:", bold=True)

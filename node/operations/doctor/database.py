@@ -56,7 +56,7 @@ def database(config: BackendConfig, now_s: float) -> Iterator[Finding]:
     elif answer == "ok":
         yield good(f"database: {path} is sound, epoch {int.from_bytes(epoch[0], 'big') if epoch else 0}")
     else:
-        yield of_alarm(_damaged(path, answer))
+        yield of_alarm(_damage_alarm(path, answer))
 
 
 def database_alarms(config: BackendConfig) -> Iterator[Alarm]:
@@ -89,14 +89,14 @@ def _code(error: sqlite3.Error) -> int:
 def _unreadable(path: Path, error: sqlite3.Error) -> Alarm:
     """A restore can lose channels, so only SQLite's own verdict of corruption leads to one."""
     if _code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
-        return _damaged(path, error)
+        return _damage_alarm(path, error)
     return DatabaseUnavailable(
         f"{path} cannot be read: {error}",
         "check its disk, and this user's access to the file and its directory; this is no sign of damage, so keep it",
     )
 
 
-def _damaged(path: Path, proof: object) -> Alarm:
+def _damage_alarm(path: Path, proof: object) -> Alarm:
     return DatabaseDamaged(
         f"{path} is damaged: {proof}",
         "do not start on it; keep a copy, check the disk, and read docs/operate/backup-recovery.md before you "

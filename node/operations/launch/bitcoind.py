@@ -48,11 +48,11 @@ class ReachableBitcoind(Struct, frozen=True):
 def choose(given: BitcoindConfig, local: Iterable[BitcoindCandidate], network: str) -> ReachableBitcoind:
     """Choose the bitcoind. `given` has the flags, with an empty `url` if none was given. Raises Refused."""
     if given.url:
-        return _named(given, local, network)
+        return _reach_given_bitcoind(given, local, network)
     found, failures = [], []
     for each in (each for each in local if network in ("", each.network)):
         try:
-            found.append(_probe(_completed(given, each), network))
+            found.append(_probe(_fill_in_credentials(given, each), network))
         except Refused as error:
             failures.append(f"{each.url}: {error}")
     if len(found) == 1:
@@ -71,20 +71,24 @@ def choose(given: BitcoindConfig, local: Iterable[BitcoindCandidate], network: s
     if not sys.stdin.isatty():
         raise Refused(f"{missing}; start it, or {HOW_TO_NAME}")
     say(missing)
-    return _named(replace(given, url=typer.prompt("URL of bitcoind's RPC, as http://HOST:PORT")), (), network)
+    return _reach_given_bitcoind(
+        replace(given, url=typer.prompt("URL of bitcoind's RPC, as http://HOST:PORT")), (), network
+    )
 
 
 def fallback(
     given: BitcoindFallbackConfig, local: Iterable[BitcoindCandidate], network: str
 ) -> BitcoindConfig:
     """One that answers on the node's network, with its ZMQ endpoint. Raises Refused."""
-    found = _named(BitcoindConfig(given.url, given.user, given.password), local, "", "--fallback")
+    found = _reach_given_bitcoind(
+        BitcoindConfig(given.url, given.user, given.password), local, "", "--fallback"
+    )
     if found.network != network:
         raise Refused(f"--fallback-url: {given.url} is on {found.network}, and the node on {network}")
     return found.config
 
 
-def _named(
+def _reach_given_bitcoind(
     given: BitcoindConfig, local: Iterable[BitcoindCandidate], network: str, flag: str = "--bitcoind"
 ) -> ReachableBitcoind:
     if "@" in given.url:  # not shown: it holds a password
@@ -92,7 +96,7 @@ def _named(
     if not given.url.startswith(("http://", "https://")):
         raise Refused(f"{flag}-url: {given.url!r:.80} is not a URL; use http://HOST:PORT")
     url = given.url.rstrip("/").replace("//localhost:", "//127.0.0.1:")
-    config = next((_completed(given, each) for each in local if each.url == url), given)
+    config = next((_fill_in_credentials(given, each) for each in local if each.url == url), given)
     if not config.cookie_file and not (config.user and config.password):
         if not sys.stdin.isatty():
             cookie = ", or --bitcoind-cookie" if flag == "--bitcoind" else ""
@@ -108,7 +112,7 @@ def _named(
         raise Refused(f"bitcoind at {config.url}: {error}") from error
 
 
-def _completed(given: BitcoindConfig, found: BitcoindCandidate) -> BitcoindConfig:
+def _fill_in_credentials(given: BitcoindConfig, found: BitcoindCandidate) -> BitcoindConfig:
     if given.user or given.cookie_file:
         return replace(given, url=found.url)
     return replace(

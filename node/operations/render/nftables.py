@@ -171,13 +171,16 @@ def _rules(openings: Iterable[FirewallRule]) -> list[str]:
         # nft refuses a set whose networks overlap.
         v4 = ipaddress.collapse_addresses(n for n in opening.sources if isinstance(n, ipaddress.IPv4Network))
         v6 = ipaddress.collapse_addresses(n for n in opening.sources if isinstance(n, ipaddress.IPv6Network))
-        for family, networks in (("ip", list(map(_shown, v4))), ("ip6", list(map(_shown, v6)))):
+        for family, networks in (
+            ("ip", list(map(_format_network, v4))),
+            ("ip6", list(map(_format_network, v6))),
+        ):
             if networks:
                 rules.append(f"{family} saddr {{ {', '.join(networks)} }} {accept}")
     return rules
 
 
-def _shown(network: Network) -> str:
+def _format_network(network: Network) -> str:
     return str(network.network_address if network.num_addresses == 1 else network)
 
 

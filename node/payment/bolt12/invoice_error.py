@@ -26,12 +26,10 @@ def reason(raw: bytes) -> str:
     except MalformedMessage:
         return "the invoice_error is unreadable"
     field = "" if error.erroneous_field is None else f" (TLV type {error.erroneous_field})"
-    return (
-        quoted(_shortened(error.error), MAX_SHOWN_CHARACTERS) if error.error else "no reason given"
-    ) + field
+    return (quoted(_shorten(error.error), MAX_SHOWN_CHARACTERS) if error.error else "no reason given") + field
 
 
-def _shortened(text: str) -> str:
+def _shorten(text: str) -> str:
     """Core Lightning repeats the whole request, and gives its reason last."""
     text = _LONG_WORD.sub(r"\1...", text)
     if len(text) <= MAX_SHOWN_CHARACTERS:

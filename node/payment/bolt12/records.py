@@ -16,7 +16,7 @@ SIGNATURE_TYPES = range(240, 1_001)
 
 def within(stream: bytes, ranges: Ranges) -> bytes:
     """The records of these types. Raises MalformedMessage for what is no TLV stream, as all functions here do."""
-    return b"".join(_encoded(*each) for each in split_tlvs(stream) if _is_in(each[0], ranges))
+    return b"".join(_encode_record(*each) for each in split_tlvs(stream) if _is_in(each[0], ranges))
 
 
 def first_outside(stream: bytes, ranges: Ranges) -> int | None:
@@ -27,7 +27,7 @@ def merged(one: bytes, other: bytes) -> bytes:
     """Two streams that have no type in common, as one."""
     records = sorted((*split_tlvs(one), *split_tlvs(other)))
     assert len(dict(records)) == len(records), "a type is in both"
-    return b"".join(_encoded(*each) for each in records)
+    return b"".join(_encode_record(*each) for each in records)
 
 
 def merkle_root(stream: bytes) -> bytes:
@@ -35,9 +35,11 @@ def merkle_root(stream: bytes) -> bytes:
     # bolt12.signature.merkle
     records = [each for each in split_tlvs(stream) if each[0] not in SIGNATURE_TYPES]
     # hashed once: with a long first record and many others, once for each would take seconds
-    nonce_tag = 2 * sha256(b"LnNonce" + _encoded(*records[0]))
+    nonce_tag = 2 * sha256(b"LnNonce" + _encode_record(*records[0]))
     level = [
-        _branch(tagged_hash(b"LnLeaf", _encoded(number, value)), sha256(nonce_tag + encode_bigsize(number)))
+        _branch(
+            tagged_hash(b"LnLeaf", _encode_record(number, value)), sha256(nonce_tag + encode_bigsize(number))
+        )
         for number, value in records
     ]
     while len(level) > 1:
@@ -52,7 +54,7 @@ def signature_hash(name: str, stream: bytes) -> bytes:
 
 
 def signed(name: str, stream: bytes, secret: bytes) -> bytes:
-    return merged(stream, _encoded(SIGNATURE, schnorr.sign(secret, signature_hash(name, stream))))
+    return merged(stream, _encode_record(SIGNATURE, schnorr.sign(secret, signature_hash(name, stream))))
 
 
 def is_signed(name: str, stream: bytes, point: bytes, signature: bytes | None) -> bool:
@@ -63,7 +65,7 @@ def _branch(one: bytes, other: bytes) -> bytes:
     return tagged_hash(b"LnBranch", min(one, other) + max(one, other))
 
 
-def _encoded(number: int, value: bytes) -> bytes:
+def _encode_record(number: int, value: bytes) -> bytes:
     return encode_bigsize(number) + encode_bigsize(len(value)) + value
 
 

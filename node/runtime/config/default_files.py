@@ -14,7 +14,7 @@ USER_DIRECTORY = Path("~/.lnnode")
 def find_configs(kind: str) -> list[Path]:
     """KIND.yaml and KIND-NAME.yaml: the user's own if there are any, else the system's."""
     for directory in (USER_DIRECTORY, SYSTEM_DIRECTORY):
-        place = _expanded(directory)
+        place = _expand_user(directory)
         names = os.listdir(place) if os.access(place, os.R_OK | os.X_OK) else []  # noqa: PTH208 - names only
         found = [place / name for name in sorted(names) if _is_of(kind, name)]
         if found:
@@ -49,7 +49,7 @@ def node_config() -> Path | None:
 
     Raises Refused where this user may not read it.
     """
-    if os.path.exists(_expanded(USER_DIRECTORY) / "api.sock"):  # noqa: PTH110 - Path raises for a closed directory
+    if os.path.exists(_expand_user(USER_DIRECTORY) / "api.sock"):  # noqa: PTH110 - Path raises for a closed directory
         return None
     found = next(iter(find_node_configs()), None)
     if found and not os.access(found, os.R_OK):
@@ -57,7 +57,7 @@ def node_config() -> Path | None:
     return found
 
 
-def _expanded(directory: Path) -> Path:
+def _expand_user(directory: Path) -> Path:
     return Path(os.path.expanduser(directory))  # noqa: PTH111 - Path raises for a user without a home
 
 

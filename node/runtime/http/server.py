@@ -26,7 +26,7 @@ def _leave_for_owner(path: str) -> None:
         place.bind(path)
 
 
-def _bound(host: str, port: int) -> socket.socket:
+def _bind_socket(host: str, port: int) -> socket.socket:
     """Bound here and not by uvicorn, which ends the process where a port is taken."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
@@ -101,7 +101,7 @@ class HttpServer:
         if kind == "unix":
             _leave_for_owner(host)
         else:
-            sockets = [_bound(host, port)]
+            sockets = [_bind_socket(host, port)]
             bound = sockets[0].getsockname()
             self.address = join_address(bound[0], bound[1])
         self._server = AsgiServer(

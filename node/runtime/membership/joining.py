@@ -140,7 +140,7 @@ def _join_at(token: JoinToken, request: JoinRequest, source: str, address: str) 
     context = _context()
     context.load_verify_locations(cadata=b"".join(map(pem_of, pinned)).decode())
     answer, local_host = _exchange(address, context, "/join", request, source)
-    return _decoded(answer, JoinResponse, address), local_host
+    return _decode_answer(answer, JoinResponse, address), local_host
 
 
 def _own_settings(
@@ -242,7 +242,7 @@ def _call(directory: Path, path: str, request: object, kind: type[T], address: s
         context.load_cert_chain(directory / MEMBER_FILE)
     except OSError as error:
         raise Refused(f"cluster.directory: {directory}: {explain(error)}; run `lnnode join TOKEN`") from error
-    return _decoded(_exchange(address, context, path, request)[0], kind, address)
+    return _decode_answer(_exchange(address, context, path, request)[0], kind, address)
 
 
 def _exchange(
@@ -272,13 +272,13 @@ def _exchange(
         raise JoinEndpointUnreachable(f"{address}: {explain(error)}") from error
     if response.status == http.HTTPStatus.OK:
         return answer, local_host
-    failure = _decoded(answer, _ErrorResponse, address)
+    failure = _decode_answer(answer, _ErrorResponse, address)
     if response.status == http.HTTPStatus.SERVICE_UNAVAILABLE and context.verify_mode != ssl.CERT_NONE:
         raise JoinEndpointUnreachable(f"{address}: {failure.error}", error_code=ErrorCode.parse(failure.code))
     raise Refused(failure.error, error_code=ErrorCode.parse(failure.code))
 
 
-def _decoded(answer: bytes, kind: type[T], address: str) -> T:
+def _decode_answer(answer: bytes, kind: type[T], address: str) -> T:
     try:
         return msgspec.json.decode(answer, type=kind)
     except msgspec.MsgspecError as error:

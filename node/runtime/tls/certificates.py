@@ -74,14 +74,16 @@ def new_authority(now: dt.datetime, days: int, *, valid_from: dt.datetime | None
     builder = _builder(name, name, key.public_key(), now, days, valid_from=valid_from).add_extension(
         x509.BasicConstraints(ca=True, path_length=0), critical=True
     )
-    return _signed(builder.add_extension(_key_usage(authority=True), critical=True), key, key)
+    return _sign_certificate(builder.add_extension(_key_usage(authority=True), critical=True), key, key)
 
 
 def new_shared(now: dt.datetime, days: int) -> IssuedCertificate:
     """A self-signed certificate that all members share."""
     key = new_key()
     name = _subject("shared", MemberRole.SHARED.value)
-    return _signed(_leaf(_builder(name, name, key.public_key(), now, days), MemberRole.SHARED), key, key)
+    return _sign_certificate(
+        _leaf(_builder(name, name, key.public_key(), now, days), MemberRole.SHARED), key, key
+    )
 
 
 def issue(
@@ -296,5 +298,5 @@ def _key_usage(*, authority: bool) -> x509.KeyUsage:
     )
 
 
-def _signed(builder: x509.CertificateBuilder, key: Key, signer: Key) -> IssuedCertificate:
+def _sign_certificate(builder: x509.CertificateBuilder, key: Key, signer: Key) -> IssuedCertificate:
     return IssuedCertificate(pem_of(builder.sign(signer, hashes.SHA256())), key_pem(key))

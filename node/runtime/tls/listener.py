@@ -64,11 +64,11 @@ class TlsListener:
                 self._unopened.add(connection)
                 task = loop.create_task(self._shake(connection, join_address(peer[0], peer[1])))
                 self._handshakes[task] = None
-                task.add_done_callback(partial(self._ended, connection))
+                task.add_done_callback(partial(self._on_handshake_done, connection))
         finally:
             self._socket.close()
 
-    def _ended(self, connection: socket.socket, task: asyncio.Task[None]) -> None:
+    def _on_handshake_done(self, connection: socket.socket, task: asyncio.Task[None]) -> None:
         self._handshakes.pop(task, None)
         if connection in self._unopened:  # cancelled before it began
             self._unopened.remove(connection)

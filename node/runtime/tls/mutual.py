@@ -46,11 +46,11 @@ class TlsCredentials:
     def __init__(self, config: TlsConfig, role: MemberRole, now_s: float) -> None:
         """Raises Refused with file, field and remedy."""
         certificate = read_certificate(
-            _read(config.certificate, "certificate"), _named(config, "certificate")
+            _read(config.certificate, "certificate"), _describe_setting(config, "certificate")
         )
         self.authorities = _authorities(config)
         key_path = _path(config.key)
-        key = read_key(_read(config.key, "key"), _named(config, "key"))
+        key = read_key(_read(config.key, "key"), _describe_setting(config, "key"))
         if key_path.stat().st_mode & OTHERS_RIGHTS:
             raise Refused(f"tls.key: {key_path}: others may read it; chmod 600 {key_path}")
         if key.public_key() != certificate.public_key():
@@ -60,15 +60,15 @@ class TlsCredentials:
             )
         issuer = next((each for each in self.authorities if each.subject == certificate.issuer), None)
         issuer = issuer or self.authorities[0]
-        _check_dates(certificate, now_s, _named(config, "certificate"))
-        _check_dates(issuer, now_s, _named(config, "authority"))
+        _check_dates(certificate, now_s, _describe_setting(config, "certificate"))
+        _check_dates(issuer, now_s, _describe_setting(config, "authority"))
         try:
             self.member = member_of(certificate)
         except Refused as error:
-            raise Refused(f"{_named(config, 'certificate')}: {error}") from error
+            raise Refused(f"{_describe_setting(config, 'certificate')}: {error}") from error
         if self.member.role not in (role, MemberRole.SHARED):
             raise Refused(
-                f"{_named(config, 'certificate')}: is that of a {self.member.role.value}, this is a {role.value}; "
+                f"{_describe_setting(config, 'certificate')}: is that of a {self.member.role.value}, this is a {role.value}; "
                 f"`lnnode certs issue NAME --role {role.value}`"
             )
         self.expires = min(certificate.not_valid_after_utc, issuer.not_valid_after_utc)
@@ -103,7 +103,7 @@ class MutualTls:
         self._now = now
         self._stamp = stamps(config.certificate, config.key, config.authority, config.revoked)
         self._material = TlsCredentials(config, role, now())
-        self.revoked = _revoked(config, self._material.authorities)
+        self.revoked = _read_revoked(config, self._material.authorities)
         self.files_error = ""  # why the changed certificate, key or CA file is not in use
         self.crl_error = ""  # why the CRL is unusable; nobody is admitted meanwhile
         self.check_member: Callable[[MemberIdentity], None] = lambda _: (
@@ -187,7 +187,7 @@ class MutualTls:
         except Refused as error:  # half written, perhaps: what was read before stays in force
             self.files_error = str(error)
         try:  # even if our own certificate failed to load
-            self.revoked |= _revoked(config, self._material.authorities)
+            self.revoked |= _read_revoked(config, self._material.authorities)
         except Refused as error:
             self.crl_error = str(error)
         if self.files_error not in ("", before[0]):
@@ -245,11 +245,17 @@ def load(config: TlsConfig, role: MemberRole, now: Callable[[], float]) -> Mutua
 def check(config: TlsConfig, role: MemberRole) -> None:
     """Raises Refused if a process with this configuration would not start, or could not link."""
     material = TlsCredentials(config, role, time.time())
-    if since := _revoked(config, material.authorities).get(material.member.serial):
-        raise Refused(f"{_named(config, 'certificate')}: is revoked since {since:%Y-%m-%d}; issue a new one")
-    certificate = read_certificate(_read(config.certificate, "certificate"), _named(config, "certificate"))
+    if since := _read_revoked(config, material.authorities).get(material.member.serial):
+        raise Refused(
+            f"{_describe_setting(config, 'certificate')}: is revoked since {since:%Y-%m-%d}; issue a new one"
+        )
+    certificate = read_certificate(
+        _read(config.certificate, "certificate"), _describe_setting(config, "certificate")
+    )
     if all(each.subject != certificate.issuer for each in material.authorities):
-        raise Refused(f"{_named(config, 'certificate')}: was not issued by a CA in {_path(config.authority)}")
+        raise Refused(
+            f"{_describe_setting(config, 'certificate')}: was not issued by a CA in {_path(config.authority)}"
+        )
 
 
 def peer_of(transport: asyncio.Transport) -> MemberIdentity | None:
@@ -270,20 +276,22 @@ def explain(error: BaseException) -> str:
 
 
 def _authorities(config: TlsConfig) -> list[x509.Certificate]:
-    return read_authorities(_read(config.authority, "authority"), _named(config, "authority"))
+    return read_authorities(_read(config.authority, "authority"), _describe_setting(config, "authority"))
 
 
-def _revoked(config: TlsConfig, authorities: list[x509.Certificate]) -> dict[int, dt.datetime]:
+def _read_revoked(config: TlsConfig, authorities: list[x509.Certificate]) -> dict[int, dt.datetime]:
     if not config.revoked:
         return {}
-    return read_revocations(_read(config.revoked, "revoked"), authorities, _named(config, "revoked"))
+    return read_revocations(
+        _read(config.revoked, "revoked"), authorities, _describe_setting(config, "revoked")
+    )
 
 
 def _path(name: str) -> Path:
     return Path(name).expanduser()
 
 
-def _named(config: TlsConfig, field: str) -> str:
+def _describe_setting(config: TlsConfig, field: str) -> str:
     return f"tls.{field}: {_path(getattr(config, field))}"
 
 

@@ -15,10 +15,10 @@ def ranked_by_channel(planner_input: PlannerInput) -> list[list[CommitmentFeeReq
     by_channel: dict[Hashable, list[CommitmentFeeRequest]] = {}
     for commitment in planner_input.commitments:
         by_channel.setdefault(commitment.channel_id or commitment.outpoint, []).append(commitment)
-    return [_ranked(commitments, planner_input) for commitments in by_channel.values()]
+    return [_rank_commitments(commitments, planner_input) for commitments in by_channel.values()]
 
 
-def _ranked(
+def _rank_commitments(
     commitments: list[CommitmentFeeRequest], planner_input: PlannerInput
 ) -> list[CommitmentFeeRequest]:
     possible = [commitment for commitment in commitments if not commitment.is_blocked]

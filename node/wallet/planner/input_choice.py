@@ -168,7 +168,9 @@ class InputChooser:
                 and selection.feerate_per_kw >= requirement.feerate_per_kw
             ):
                 return selection
-            return better(requirement, selection, select(requirement, (), [*free, *self._unconfirmed(job)]))
+            return better(
+                requirement, selection, select(requirement, (), [*free, *self._unconfirmed_candidates(job)])
+            )
         kept, unconfirmed, has_victims = list[CandidateUtxo](), list[CandidateUtxo](), False
         for each in replaced:
             confirmed = sorted((c.utxo for c in each.inputs if not c.ancestors), key=lambda utxo: -utxo.sat)
@@ -186,7 +188,7 @@ class InputChooser:
             selection = better(requirement, selection, select(requirement, [*kept, *unconfirmed], free))
         return selection
 
-    def _unconfirmed(self, job: BumpJob) -> list[CandidateUtxo]:
+    def _unconfirmed_candidates(self, job: BumpJob) -> list[CandidateUtxo]:
         assert job.request is not None, "the others are only saved for"
         if job.needs_confirmed:
             return []

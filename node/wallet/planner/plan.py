@@ -237,7 +237,7 @@ class _FeeAllocator:
 
     def _plan_untimed(self) -> None:
         pool = self._draft.pool
-        for each in (*self._planner_input.exposures, *self._postponed()):
+        for each in (*self._planner_input.exposures, *self._postponed_htlcs()):
             self._kept_sat += min(
                 each.sat * BUDGET_PERCENT // 100, fee_sat(self._headroom_per_kw, each.weight)
             )
@@ -263,7 +263,7 @@ class _FeeAllocator:
             [job for job in jobs if not job.requested_per_kw], None if kept is None else free_sat
         )
 
-    def _postponed(self) -> list[ChannelExposure]:
+    def _postponed_htlcs(self) -> list[ChannelExposure]:
         """The HTLCs that have no job until fees fall or their deadline nears."""
         least_sat = fee_sat(MIN_FEERATE_PER_KW, HTLC_TX_WEIGHT) * 100 // BUDGET_PERCENT
         planned = {each.outpoint for job in self._timed for each in job.htlcs}

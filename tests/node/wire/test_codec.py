@@ -147,7 +147,7 @@ def value_of(field: fields.FieldCodec) -> st.SearchStrategy[object]:
 
 def value_of_class(cls: type[Any]) -> st.SearchStrategy[Any]:
     """As it is declared, with any of its TLV records or none."""
-    names, kinds, tlvs = codec._declared(cls)
+    names, kinds, tlvs = codec._declared_fields(cls)
     records = {name: st.none() | value_of(field) for _, name, field in tlvs}
     return st.builds(cls, **dict(zip(names, map(value_of, kinds), strict=True)), **records)
 

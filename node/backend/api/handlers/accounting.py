@@ -54,7 +54,7 @@ class LedgerReader(Handlers):
             for each in transactions:
                 ledger.add_transaction(each)
         times_s = {each.tx.txid: each.time_s for each in wallet}
-        return ledger.channels_msat, await self._dated(ledger.entries, times_s)
+        return ledger.channels_msat, await self._date_entries(ledger.entries, times_s)
 
     async def _transactions(self) -> list[WalletTransaction]:
         """The wallet's transactions; during and after a migration also those of bitcoind's, while that is loaded."""
@@ -62,19 +62,21 @@ class LedgerReader(Handlers):
         current = await wallets.current.wallet_transactions()
         if wallets.kind == "bitcoind":
             other = [] if wallets.builtin is None else await wallets.builtin.wallet_transactions()
-            return _merged(current, other)
+            return _merge_transactions(current, other)
         with unless_wallet_is_gone():
             if wallets.was_moved:
-                return _merged(await wallets.bitcoind.wallet_transactions(), current)
+                return _merge_transactions(await wallets.bitcoind.wallet_transactions(), current)
         return current
 
-    async def _closed(self) -> Channels:
+    async def _read_closed_channels(self) -> Channels:
         found: Channels = {}
         while rows := await self._read(partial(_closed_after, next(reversed(found), b""))):
             found |= {row.channel_id: (decode(row.data), row.key_index) for row in rows}
         return found
 
-    async def _dated(self, entries: list[OnChainEntry], wallet_times: dict[bytes, int]) -> list[LedgerEntry]:
+    async def _date_entries(
+        self, entries: list[OnChainEntry], wallet_times: dict[bytes, int]
+    ) -> list[LedgerEntry]:
         heights = sorted({each.height for each in entries if each.txid not in wallet_times})
         block_times = dict(zip(heights, await self._node.client.block_times(heights), strict=True))
         now_s = int(self._node.runtime.now())  # for a block that a reorg has just removed
@@ -103,7 +105,7 @@ class AccountingHandlers(LedgerReader):
         number, days = node.books.numbers.draw(), node.books.totals.days
         live = self._live_channels()
         stranded = [row for row in node.receiving.unsettled() if row.state.awaits_chain]
-        channels = await self._closed() | live
+        channels = await self._read_closed_channels() | live
         channels_msat, entries = await self._on_chain(channels)
         return {
             "number": number,
@@ -122,7 +124,9 @@ def _day_totals(row: DailyTotalsRow) -> DayTotals:
     return cast("DayTotals", {"date": date.isoformat(), **row._asdict()})
 
 
-def _merged(old: list[WalletTransaction], new: list[WalletTransaction]) -> list[WalletTransaction]:
+def _merge_transactions(
+    old: list[WalletTransaction], new: list[WalletTransaction]
+) -> list[WalletTransaction]:
     found = {each.tx.txid: each for each in old}
     for each in new:
         known = found.setdefault(each.tx.txid, each)

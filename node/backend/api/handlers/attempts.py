@@ -100,11 +100,11 @@ class AttemptHandlers(Handlers):
             if payment.destination == node.node_id and not circular:
                 raise Invalid("circular: the payee is this node; set it to pay over a circular route")
             payment = replace(payment, custom_records=route_arguments.custom_records(custom_records))
-            payment = self._constrained(payment, constraints, max_part_msat)
+            payment = self._apply_constraints(payment, constraints, max_part_msat)
             begun = await self._payer.start(node.sending.given_up_if_pathless(payment))
         return payment_details(begun, begun.index)
 
-    def _constrained(
+    def _apply_constraints(
         self, payment: send.OutgoingPayment, asked: RouteConstraints | None, max_part_msat: int | None
     ) -> send.OutgoingPayment:
         asked = asked or RouteConstraints()
@@ -123,7 +123,7 @@ class AttemptHandlers(Handlers):
 
     async def cancelpayment(self, *, payment_hash: str, index: int | None) -> PaymentDetails:
         self._node.sending.cancel(arguments.hex_bytes(payment_hash, "payment_hash"), index)
-        number, payment = await self._sent(payment_hash)
+        number, payment = await self._find_sent_payment(payment_hash)
         return payment_details(payment, number)
 
     async def paymentdetails(
@@ -139,7 +139,7 @@ class AttemptHandlers(Handlers):
         if settled and (running or payment_hash is not None):
             raise Invalid("settled: cannot be combined with running or payment_hash; leave it out")
         if payment_hash is not None:
-            found = [await self._sent(payment_hash)]
+            found = [await self._find_sent_payment(payment_hash)]
         elif running:
             found = await self._node.sending.running()
         else:
@@ -158,7 +158,7 @@ class AttemptHandlers(Handlers):
         if (payment_hash is not None) == (settled or failed):
             raise Invalid("payment_hash: name one payment, or else set settled, failed or both")
         deleted, before = 0, LAST
-        if payment_hash is not None and not (deleted := delete(*await self._sent(payment_hash))):
+        if payment_hash is not None and not (deleted := delete(*await self._find_sent_payment(payment_hash))):
             raise AlreadyDone(
                 f"payment {payment_hash} is in flight; delete it when it has ended",
                 error_code=ErrorCode.PAYMENT_IN_FLIGHT,
@@ -178,7 +178,7 @@ class AttemptHandlers(Handlers):
         await self._node.journal.stored()
         return {"deleted": int(deleted)}
 
-    async def _sent(self, payment_hash: str) -> tuple[int, send.OutgoingPayment]:
+    async def _find_sent_payment(self, payment_hash: str) -> tuple[int, send.OutgoingPayment]:
         found = await self._node.sending.find(arguments.hex_bytes(payment_hash, "payment_hash"))
         if found is None or found[1].is_deleted:
             raise DoesNotExist(f"payment_hash: no such payment was sent, or it was deleted: {payment_hash}")
@@ -302,7 +302,7 @@ def _attempt_info(payment: send.OutgoingPayment, attempt: PaymentAttempt, status
         "status": status,
         "begun_s": attempt.begun_s,
         "ended_s": None if status == "running" else attempt.ended_s,
-        **route_info(_unblinded(payment, attempt.route), attempt.height),
+        **route_info(_collapse_blinded_path(payment, attempt.route), attempt.height),
         "onion_failure": None if failure is None else failure.name,
         "failed_hop": None if failure is None else failure.hop,
         "failure_message": None if failure is None else failure.message.hex(),
@@ -310,7 +310,7 @@ def _attempt_info(payment: send.OutgoingPayment, attempt: PaymentAttempt, status
     }
 
 
-def _unblinded(payment: send.OutgoingPayment, value: Route) -> Route:
+def _collapse_blinded_path(payment: send.OutgoingPayment, value: Route) -> Route:
     """A blinded path is one hop to the payee, without a channel."""
     if not is_blinded(value):
         return value

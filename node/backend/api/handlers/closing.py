@@ -165,11 +165,11 @@ def _force_close(record: ChannelRecord, claims: list[SweepInfo]) -> ForceCloseIn
         "claims": claims,
         "short_channel_id": format_scid(ch.short_channel_id),
         "limbo_sat": limbo_sat(ch, record.keys),
-        "expected": [_expected(each, ch.height) for each in expected_claims(ch, record.keys)],
+        "expected": [_expected_output(each, ch.height) for each in expected_claims(ch, record.keys)],
     }
 
 
-def _expected(claim: ClaimableOutput, height: int) -> ExpectedOutput:
+def _expected_output(claim: ClaimableOutput, height: int) -> ExpectedOutput:
     """An output of a commitment that is still unconfirmed."""
     delay = claim.from_height - height - 1
     if delay <= 1:

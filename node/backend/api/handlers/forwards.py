@@ -84,7 +84,7 @@ class ForwardHandlers(Handlers):
             if failed:
                 rows = await self._read(partial(NOT_FORWARDED_IN_ORDER.read, page=page))
                 return await collect(forward_info(EndedForwardRow(*row[1:-1])) for row in rows)
-            settled = await self._read(partial(_forwarded, page, incoming, outgoing))
+            settled = await self._read(partial(_read_forwards, page, incoming, outgoing))
             return await collect(map(forward_info, settled))
 
         return await self._read_span(
@@ -192,9 +192,9 @@ class ForwardHandlers(Handlers):
 
     async def intercept(self) -> AsyncIterator[InterceptLine]:
         self._node.interceptor.check_listener()
-        return self._intercepted()
+        return self._stream_intercepted()
 
-    async def _intercepted(self) -> AsyncIterator[InterceptLine]:
+    async def _stream_intercepted(self) -> AsyncIterator[InterceptLine]:
         async for held in self._node.interceptor.listen():
             yield {"forward": None if held is None else _intercepted_htlc(held)}
 
@@ -273,7 +273,7 @@ def _channels(named: Sequence[str] | None, field: str) -> frozenset[int]:
     return frozenset(arguments.short_channel_id(each, field) for each in named or ())
 
 
-def _forwarded(
+def _read_forwards(
     page: PageRange, incoming: frozenset[int], outgoing: frozenset[int], store: RowReader
 ) -> list[EndedForwardRow]:
     """Each channel's page from its index, merged. With both filters, it reads the incoming channels' forwards."""

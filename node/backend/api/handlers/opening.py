@@ -76,7 +76,7 @@ class OpeningHandlers(Handlers):
                 request, tx_options = await self._largest(request, tx_options)
             async with self._reserve_funds(request):
                 record = await self._negotiate(request, overrides, self._node.openings.batch(1, tx_options))
-                return await self._published([record])
+                return await self._result_after_broadcast([record])
 
     async def _overrides(self, request: ChannelRequest) -> ChannelOverrides:
         """Validate a request before any peer is asked. Raises Refused."""
@@ -169,7 +169,7 @@ class OpeningHandlers(Handlers):
                 raise Refused(
                     f"{each.node_id}: {result}; none was opened", error_code=result.error_code
                 ) from result
-        return await self._published([task.result() for task in opening])
+        return await self._result_after_broadcast([task.result() for task in opening])
 
     def _reserve_funds(self, *channels: ChannelRequest) -> AbstractAsyncContextManager[None]:
         """Reserve the wallet's funds before any peer is asked. Raises Refused."""
@@ -204,7 +204,7 @@ class OpeningHandlers(Handlers):
             choices=overrides,
         )
 
-    async def _published(self, records: list[ChannelRecord]) -> OpenResult:
+    async def _result_after_broadcast(self, records: list[ChannelRecord]) -> OpenResult:
         """The result of an open, after the funding was broadcast, so that the next block can include it."""
         funding = records[0].channel.funding
         assert funding is not None
@@ -257,7 +257,7 @@ class OpeningHandlers(Handlers):
         tx, external = signed_transaction(psbt), self._node.openings.external
         if open_id not in external and (opened := external.signed_channels(open_id, tx)):
             await self._node.journal.stored()
-            return await self._published(opened)
+            return await self._result_after_broadcast(opened)
         funding = external.named(open_id)
         if funding.awaits_wallet:
             await self._fund(funding, tx)

@@ -53,7 +53,7 @@ class ProfitHandlers(LedgerReader):
             raise Invalid(f"until_s: {end_s:.0f} is not after since_s, {since_s:.0f}; give a later time")
         observations = await self._observations(since_s, end_s)
         live = self._live_channels()
-        channels = await self._closed() | live
+        channels = await self._read_closed_channels() | live
         tally = ProfitTally([channel for channel, _ in channels.values()], await self._all(SHORT_IDS_AFTER))
         period = Period(*(math.ceil(min(time_s * PER_S, LAST)) for time_s in (since_s, end_s)))
         tally.add_forwards((await node.segments.sums(period)).values())

@@ -26,7 +26,7 @@ class TowerHandlers(Handlers):
         }
 
     async def addtower(self, *, tower: str) -> TowerInfo:
-        key, address = _parsed(tower)
+        key, address = _parse_tower(tower)
         if not address and key not in self._node.towers.by_key:
             raise Invalid("tower: has no address; use KEY@HOST or KEY@HOST:PORT")
         added = self._node.towers.add(key, address)
@@ -34,12 +34,12 @@ class TowerHandlers(Handlers):
         return self._info(added)
 
     async def removetower(self, *, tower: str) -> TowersInfo:
-        self._node.towers.remove(*_parsed(tower))
+        self._node.towers.remove(*_parse_tower(tower))
         await self._node.journal.stored()
         return await self.towers(sessions=False)
 
     async def deactivatetower(self, *, tower: str) -> TowerInfo:
-        changed = self._node.towers.deactivate(_parsed(tower)[0])
+        changed = self._node.towers.deactivate(_parse_tower(tower)[0])
         await self._node.journal.stored()
         return self._info(changed)
 
@@ -78,7 +78,7 @@ class TowerHandlers(Handlers):
         ]
 
 
-def _parsed(text: str) -> tuple[bytes, str]:
+def _parse_tower(text: str) -> tuple[bytes, str]:
     """The key, and HOST:PORT if there is an address. Raises Invalid."""
     key_text, at, address = text.strip().partition("@")
     key = arguments.hex_bytes(key_text, "tower", 33)

@@ -136,7 +136,7 @@ class TransactionHandlers(Handlers):
     ) -> SentTransaction:
         tx_options = funding_options(feerate_per_kw, coins, min_confirmations, self._node.chain.floor_per_kw)
         label = checked_label(label)
-        first, *more = _checked(outputs).items()
+        first, *more = _check_outputs(outputs).items()
         return await self._node.idempotency.run(
             key,
             "withdrawmany",
@@ -154,7 +154,7 @@ class TransactionHandlers(Handlers):
     ) -> WithdrawalQuote:
         chain = self._node.chain
         tx_options = funding_options(feerate_per_kw, coins, min_confirmations, chain.floor_per_kw)
-        quote = await chain.quote(await self._outputs(_checked(outputs)), tx_options, less_fee=False)
+        quote = await chain.quote(await self._outputs(_check_outputs(outputs)), tx_options, less_fee=False)
         return {
             "fee_sat": quote.fee_sat,
             "feerate_per_kw": tx_options.feerate_per_kw or chain.feerate_per_kw,
@@ -195,7 +195,7 @@ class TransactionHandlers(Handlers):
                 more=others,
                 min_confirmations=tx_options.min_confirmations,
             )
-            return self._labelled(await _sent(sending), label)
+            return self._label_and_answer(await _await_broadcast(sending), label)
 
     async def _all_sat(self, tx_options: FundingTxOptions, free_sat: int) -> int:
         chain = self._node.chain
@@ -209,7 +209,7 @@ class TransactionHandlers(Handlers):
             )
         return held_sat if tx_options.coins else min(held_sat, free_sat)
 
-    def _labelled(self, txid: bytes, label: str) -> SentTransaction:
+    def _label_and_answer(self, txid: bytes, label: str) -> SentTransaction:
         """The answer does not wait for the database: the transaction is out, and the caller has to hear of it."""
         if label:
             self._node.journal.write(LABELS.add, *LabelRow(txid, label))
@@ -218,7 +218,7 @@ class TransactionHandlers(Handlers):
     async def cpfp(self, *, coin: str, feerate_per_kw: int, max_fee_sat: int | None) -> SentWithFee:
         (outpoint,), chain = arguments.coins([coin]), self._node.chain
         async with chain.spending():
-            txid, fee_sat = await _sent(
+            txid, fee_sat = await _await_broadcast(
                 chain.manual.cpfp(
                     outpoint,
                     arguments.checked_feerate_per_kw(feerate_per_kw, chain.floor_per_kw),
@@ -239,8 +239,8 @@ class TransactionHandlers(Handlers):
                 max_fee_sat,
                 less_fee=less_fee,
             )
-            sent, fee_sat = await _sent(replacing)
-        return {**self._labelled(sent, labels[0].label if labels else ""), "fee_sat": fee_sat}
+            sent, fee_sat = await _await_broadcast(replacing)
+        return {**self._label_and_answer(sent, labels[0].label if labels else ""), "fee_sat": fee_sat}
 
     async def abandon(self, *, txid: str) -> Empty:
         await self._node.chain.manual.abandon(arguments.hex_bytes(txid, "txid")[::-1])
@@ -254,7 +254,7 @@ class TransactionHandlers(Handlers):
             else arguments.checked_feerate_per_kw(feerate_per_kw, chain.floor_per_kw)
         )
         async with chain.spending():
-            txid, fee_sat = await _sent(chain.manual.split_reserve(rate_per_kw))
+            txid, fee_sat = await _await_broadcast(chain.manual.split_reserve(rate_per_kw))
         return {"txid": txid[::-1].hex(), "fee_sat": fee_sat}
 
     async def broadcast(self, *, tx: str, label: str) -> SentTransaction:
@@ -268,12 +268,12 @@ class TransactionHandlers(Handlers):
             self._node.openings.external.check_not_paid(outputs, txid_of(raw))
             chain.conflicts.check_no_conflict(parse_transaction(raw))
             if txid_of(raw) not in chain.fundings.withheld:
-                return self._labelled(
-                    await _sent(chain.manual.broadcast(raw, self._node.config.network)), label
+                return self._label_and_answer(
+                    await _await_broadcast(chain.manual.broadcast(raw, self._node.config.network)), label
                 )
             async with chain.fundings.exclusive():
                 await chain.manual.check_spend(raw, self._node.config.network)
-                return self._labelled(await chain.unbroadcast.publish(raw), label)
+                return self._label_and_answer(await chain.unbroadcast.publish(raw), label)
 
     async def walletfundpsbt(
         self, *, psbt: str, holder: str, for_s: int, feerate_per_kw: int | None, min_confirmations: int
@@ -330,7 +330,7 @@ def _details(found: TxOwnership, network: str) -> TransactionDetails:
     }
 
 
-def _checked(outputs: dict[str, int]) -> dict[str, int]:
+def _check_outputs(outputs: dict[str, int]) -> dict[str, int]:
     if not 0 < len(outputs) <= MAX_OUTPUTS:
         raise Invalid(f"outputs: {len(outputs)} entries given; use 1 to {MAX_OUTPUTS}")
     for address, sat in outputs.items():
@@ -339,7 +339,7 @@ def _checked(outputs: dict[str, int]) -> dict[str, int]:
     return outputs
 
 
-async def _sent(sending: Awaitable[T]) -> T:
+async def _await_broadcast(sending: Awaitable[T]) -> T:
     try:
         return await sending
     except ChainUnavailable as error:

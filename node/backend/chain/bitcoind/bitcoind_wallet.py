@@ -117,7 +117,9 @@ class BitcoindWallet:
         coins: Sequence[Outpoint] = (),
         min_confirmations: int = 0,
     ) -> FundedTransaction:
-        bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [TxOut(amount_sat, script), *more], 0)
+        bare = serialize_transaction(
+            FUNDING_VERSION, _inputs_spending(coins), [TxOut(amount_sat, script), *more], 0
+        )
         legacy = await self._legacy_coins()
         await self.lock_coins(legacy)  # safe in a crash: the caller has stored what was locked before
         try:
@@ -128,7 +130,7 @@ class BitcoindWallet:
             raise _with_legacy(error, len(legacy)) from error
         finally:
             await self.unlock_coins(legacy)
-        return await self._completed(answer, script)
+        return await self._sign_funded(answer, script)
 
     async def draft_payment(
         self,
@@ -141,11 +143,11 @@ class BitcoindWallet:
         more: Sequence[TxOut] = (),
         min_confirmations: int = 0,
     ) -> FundedTransaction:
-        bare = serialize_transaction(FUNDING_VERSION, _spent(coins), [output, *more], locktime)
+        bare = serialize_transaction(FUNDING_VERSION, _inputs_spending(coins), [output, *more], locktime)
         answer = await self._fund(
             bare, feerate_per_kw, **_paying(coins, min_confirmations, less_fee=less_fee)
         )
-        return await self._completed(answer, output.script)
+        return await self._sign_funded(answer, output.script)
 
     async def quote_payment(
         self,
@@ -157,14 +159,14 @@ class BitcoindWallet:
         min_confirmations: int,
         change_address: str,
     ) -> FundedTransaction:
-        bare = serialize_transaction(FUNDING_VERSION, _spent(coins), outputs, 0)
+        bare = serialize_transaction(FUNDING_VERSION, _inputs_spending(coins), outputs, 0)
         options = _paying(coins, min_confirmations, less_fee=less_fee)
         answer = await self._fund(
             bare, feerate_per_kw, changeAddress=change_address, changePosition=len(outputs), **options
         )
         return FundedTransaction(bytes.fromhex(answer["hex"]), 0, sat_of(answer["fee"]))
 
-    async def _completed(self, funded: Any, script: bytes) -> FundedTransaction:
+    async def _sign_funded(self, funded: Any, script: bytes) -> FundedTransaction:
         answer = await self.rpc.call("signrawtransactionwithwallet", funded["hex"], [])
         if not answer["complete"]:  # no error to bitcoind
             raise BitcoindRpcError(
@@ -418,7 +420,7 @@ def names_wallet(client: ChainClient) -> bool:
     return not isinstance(wallet, BitcoindWallet) or wallet.rpc.wallet is not None
 
 
-def _spent(coins: Sequence[Outpoint]) -> list[TxIn]:
+def _inputs_spending(coins: Sequence[Outpoint]) -> list[TxIn]:
     return [TxIn(*coin, REPLACEABLE_SEQUENCE) for coin in coins]
 
 

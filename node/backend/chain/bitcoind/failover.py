@@ -111,10 +111,10 @@ def step(
             members=void, seen_height=max(pool.seen_height, pool.best.height if pool.best else 0)
         )
     members = list(pool.members)
-    members[event.index] = _heard(members[event.index], event, now_s)
+    members[event.index] = _apply_report(members[event.index], event, now_s)
     best = _best(members, pool, headers)
     members = [
-        _timed(old, _placed(new, best, headers), now_s)
+        _time_standing(old, _place_in_chain(new, best, headers), now_s)
         for old, new in zip(before.members, members, strict=True)
     ]
     in_use = _in_use(members, before.in_use, best, now_s)
@@ -144,7 +144,7 @@ def is_alarming(member: BitcoindHealth, best: BlockHeader | None, now_s: float) 
     return not is_one_block or now_s >= member.since_s + BEHIND_ALARM_S
 
 
-def _heard(member: BitcoindHealth, event: FailoverEvent, now_s: float) -> BitcoindHealth:
+def _apply_report(member: BitcoindHealth, event: FailoverEvent, now_s: float) -> BitcoindHealth:
     member = replace(member, is_heard=True, up_since_s=member.up_since_s if member.is_up else now_s)
     match event:
         case TipVerified(_, tip, True) if member.tip is not None and tip.work < member.tip.work:
@@ -176,7 +176,7 @@ def _best(members: list[BitcoindHealth], pool: FailoverState, headers: HeaderTre
     return None if best is None or (best.height < pool.seen_height and may_know_more) else best
 
 
-def _placed(member: BitcoindHealth, best: BlockHeader | None, headers: HeaderTree) -> BitcoindHealth:
+def _place_in_chain(member: BitcoindHealth, best: BlockHeader | None, headers: HeaderTree) -> BitcoindHealth:
     tip = member.tip
     if tip is None or not (member.is_up and member.is_at_tip):
         return member
@@ -191,7 +191,7 @@ def _placed(member: BitcoindHealth, best: BlockHeader | None, headers: HeaderTre
     return replace(member, standing="forked", why=why)
 
 
-def _timed(old: BitcoindHealth, new: BitcoindHealth, now_s: float) -> BitcoindHealth:
+def _time_standing(old: BitcoindHealth, new: BitcoindHealth, now_s: float) -> BitcoindHealth:
     return new if new.standing == old.standing else replace(new, since_s=now_s)
 
 

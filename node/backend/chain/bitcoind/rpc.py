@@ -154,13 +154,13 @@ class BitcoindRpc:
         if status in (401, 403):
             why = f"bitcoind refuses our credentials (HTTP {status})"
             remedy = "correct bitcoind.user and bitcoind.password, or bitcoind.cookie_file"
-            raise CredentialsRefused(self._advised(why, remedy))
+            raise CredentialsRefused(self._with_remedy(why, remedy))
         try:
             replies = [_single.decode(answer)] if len(requests) == 1 else _batch.decode(answer)
         except msgspec.MsgspecError:
             raise ChainUnavailable(f"bitcoind answered HTTP {status} without JSON-RPC") from None
         if [reply.id for reply in replies] != list(range(len(requests))):
-            replies = _sorted(replies, len(requests))
+            replies = _sort_replies(replies, len(requests))
         for error in [reply.error for reply in replies if reply.error]:
             if error.get("code") == WARMING_UP:
                 raise _RetryLater(f"bitcoind is starting: {error.get('message', '')}")
@@ -178,14 +178,14 @@ class BitcoindRpc:
         except TimeoutError:
             raise ChainUnavailable(f"bitcoind did not answer within {self._timeout_s} s") from None
         except ConnectionRefusedError as error:
-            raise _RetryLater(self._advised(str(error), REMEDY)) from None
+            raise _RetryLater(self._with_remedy(str(error), REMEDY)) from None
         except OSError as error:
             if methods & NOT_IDEMPOTENT:
                 raise ChainUnavailable(f"the connection to bitcoind broke: {error}") from None
-            raise _RetryLater(self._advised(str(error), REMEDY)) from None
+            raise _RetryLater(self._with_remedy(str(error), REMEDY)) from None
         return status, answer
 
-    def _advised(self, why: str, remedy: str) -> str:
+    def _with_remedy(self, why: str, remedy: str) -> str:
         """Append the remedy, except in a failover setup: it names the primary's settings."""
         return why if self._is_one_of_several else f"{why}; {remedy}"
 
@@ -213,7 +213,7 @@ def cookie(path: Path) -> Credentials:
     return read
 
 
-def _sorted(replies: list[BitcoindReply], count: int) -> list[BitcoindReply]:
+def _sort_replies(replies: list[BitcoindReply], count: int) -> list[BitcoindReply]:
     by_id = {reply.id: reply for reply in replies}
     if len(by_id) != count or set(by_id) != set(range(count)):
         raise ChainUnavailable("bitcoind answered a batch with the wrong replies")

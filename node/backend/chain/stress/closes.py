@@ -84,11 +84,11 @@ class CloseModeler:
                 is_zero_fee=ch.form.is_zero_fee,
                 has_anchor=False,
                 is_confirmed=True,
-                htlcs=tuple(self._unclaimed(record, is_ours=is_ours)),
+                htlcs=tuple(self._unclaimed_htlcs(record, is_ours=is_ours)),
             )
-        return self._unconfirmed(ch, is_ours=is_ours)
+        return self._model_unconfirmed_close(ch, is_ours=is_ours)
 
-    def _unconfirmed(self, ch: Channel, *, is_ours: bool) -> ForecastClose:
+    def _model_unconfirmed_close(self, ch: Channel, *, is_ours: bool) -> ForecastClose:
         _, local_commit, remote_commit = ch.funded
         commit = local_commit if is_ours else ch.remote_next or remote_commit
         feerate_per_kw, form = commit.feerate_per_kw, ch.form
@@ -151,7 +151,7 @@ class CloseModeler:
             presigned_fee_sat=htlc_fee_sat(ch.form, feerate_per_kw or 0, is_offered),
         )
 
-    def _unclaimed(self, record: ChannelRecord, *, is_ours: bool) -> Iterator[ForecastHtlc]:
+    def _unclaimed_htlcs(self, record: ChannelRecord, *, is_ours: bool) -> Iterator[ForecastHtlc]:
         """The unclaimed HTLCs of a confirmed commitment."""
         ch = record.channel
         assert ch.spent is not None, "a block has it"

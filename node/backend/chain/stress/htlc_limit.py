@@ -42,7 +42,7 @@ class StressHtlcLimit:
 
     def admits(self, key: HtlcKey, outgoing: ChannelId | None = None) -> bool:
         """Whether this incoming HTLC may be kept, and forwarded by that channel. If so, it is counted."""
-        ids, htlc = self._anchor_channels(key, outgoing), self._received(key)
+        ids, htlc = self._anchor_channels(key, outgoing), self._received_htlc(key)
         if not ids or htlc is None or self._admitted.get(key) == ids:
             return True
         is_large = self._is_worth_claiming(htlc)
@@ -77,7 +77,7 @@ class StressHtlcLimit:
         record = None if channel_id is None else self._channels.by_id.get(channel_id)
         return None if record is None else record.channel
 
-    def _received(self, key: HtlcKey) -> Htlc | None:
+    def _received_htlc(self, key: HtlcKey) -> Htlc | None:
         channel = self._channel(key.channel_id)
         return None if channel is None else channel.received.get(key.htlc_id)
 
@@ -94,7 +94,7 @@ class StressHtlcLimit:
 
         A closed channel keeps HTLCs long after they are resolved.
         """
-        htlc, channel = self._received(key), self._channel(key.channel_id)
+        htlc, channel = self._received_htlc(key), self._channel(key.channel_id)
         if (
             htlc is None
             or channel is None

@@ -227,14 +227,14 @@ async def _outcome(
         each = [
             closes.of(record) async for part in in_batches(records, CHANNELS_PER_YIELD) for record in part
         ]
-        found.append(await _finished(forecast(each, wallet, height, feerate_per_kw)))
+        found.append(await _run_in_slices(forecast(each, wallet, height, feerate_per_kw)))
         if not closes.has_open_outcome:
             break
     worst = max(found, key=lambda each: (each.lost_sat, each.deposit_sat))
     return ScenarioForecast(found[0], worst, max(each.deposit_sat for each in found))
 
 
-async def _finished(work: Work[T]) -> T:
+async def _run_in_slices(work: Work[T]) -> T:
     while True:
         try:
             next(work)

@@ -149,19 +149,19 @@ def contested_groups(contested: Sequence[SweepableOutput]) -> list[list[Sweepabl
         )
         return sweepable.claim.outpoint if is_alone else sweepable.spender
 
-    return _grouped(contested, key)
+    return _group_by(contested, key)
 
 
 def batches(uncontested: Sequence[SweepableOutput]) -> list[list[SweepableOutput]]:
     """Group uncontested outputs into batches. Outputs with the same mempool spender stay together."""
     return [
         group[at : at + MAX_BATCH_SIZE]
-        for group in _grouped(uncontested, lambda sweepable: sweepable.spender)
+        for group in _group_by(uncontested, lambda sweepable: sweepable.spender)
         for at in range(0, len(group), MAX_BATCH_SIZE)
     ]
 
 
-def _grouped(
+def _group_by(
     sweepables: Sequence[SweepableOutput], key: Callable[[SweepableOutput], Hashable]
 ) -> list[list[SweepableOutput]]:
     groups: dict[Hashable, list[SweepableOutput]] = {}

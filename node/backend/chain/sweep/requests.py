@@ -69,7 +69,7 @@ def unconfirmed_commitment(
     record: ChannelRecord, is_forward: IsForward = lambda _: False
 ) -> UnconfirmedCommitment:
     """The channel's unconfirmed commitment. For an open channel, as if we force closed it now."""
-    return _unconfirmed(record, record.channel, is_forward)
+    return _unconfirmed_commitment(record, record.channel, is_forward)
 
 
 def may_replace_close(channel: Channel) -> bool:
@@ -91,11 +91,13 @@ def replacement_commitment(record: ChannelRecord, is_forward: IsForward) -> Unco
     """
     if not record.channel.form.needs_fee_input or not may_replace_close(record.channel):
         return None
-    ours = _unconfirmed(record, replace(record.channel, spent=None), is_forward)
+    ours = _unconfirmed_commitment(record, replace(record.channel, spent=None), is_forward)
     return None if _is_breached(record.channel) and not ours.stakes else replace(ours, is_replacement=True)
 
 
-def _unconfirmed(record: ChannelRecord, channel: Channel, is_forward: IsForward) -> UnconfirmedCommitment:
+def _unconfirmed_commitment(
+    record: ChannelRecord, channel: Channel, is_forward: IsForward
+) -> UnconfirmedCommitment:
     tx = published(channel, record.keys) if channel.spent is None else channel.spent.tx
     stakes = (HtlcAtStake(*each) for each in htlcs_at_stake(channel, is_forward))
     least_sat = _dust_limit_sat(channel)

@@ -124,7 +124,7 @@ class Sweeper:
         self._sweeps = SweepTxTracker(client, publisher)
         self._fee_bumper = FeeBumper(self._sweeps, wallet)
         self._bumps = WalletFeeBumper(
-            journal, client, wallets, wallet, fundings, publisher, self._sweeps, self._tried
+            journal, client, wallets, wallet, fundings, publisher, self._sweeps, self._try_broadcast
         )
         self.coins = self._bumps.coins
         self.shared_anchors = SharedAnchorPoller(runtime, client, self._sweeps, self.look)
@@ -177,14 +177,14 @@ class Sweeper:
 
     def overview(self, record: ChannelRecord) -> list[SweepInfo]:
         """Describe a closed channel's claimable outputs, with their deadlines and sweeps."""
-        return [self._shown(claim) for claim in self._claims(record)]
+        return [self._sweep_info(claim) for claim in self._claims(record)]
 
     def pending(self, record: ChannelRecord) -> list[PendingSweep]:
         """As `overview`, with our anchor while the commitment is unconfirmed."""
         anchor = unconfirmed_commitment(record).anchor if has_unconfirmed_commitment(record.channel) else None
         requested_per_kw = self._sweeps.requested_per_kw(record) or None
         return [
-            {**self._shown(claim), "from_height": claim.from_height, "bumped_per_kw": requested_per_kw}
+            {**self._sweep_info(claim), "from_height": claim.from_height, "bumped_per_kw": requested_per_kw}
             for claim in (*self._claims(record), *filter(None, [anchor]))
         ]
 
@@ -196,7 +196,7 @@ class Sweeper:
     def _is_forward(self, channel: Channel, htlc_id: int) -> bool:
         return self._paired_htlc(HtlcKey(channel.channel_id, True, htlc_id)) is not None
 
-    def _shown(self, claim: ClaimableOutput) -> SweepInfo:
+    def _sweep_info(self, claim: ClaimableOutput) -> SweepInfo:
         pending_sweep = self._sweeps.get(claim.outpoint)
         if claim.from_height > self._height + 1:
             state = f"waits for block {claim.from_height}"
@@ -356,7 +356,9 @@ class Sweeper:
         for at in range(0, len(contested), AT_ONCE):
             part = contested[at : at + AT_ONCE]
             tries = (
-                self._tried(group[0].claim, self._fee_bumper.sweep_contested(group, height, estimates))
+                self._try_broadcast(
+                    group[0].claim, self._fee_bumper.sweep_contested(group, height, estimates)
+                )
                 for group in part
             )
             errors = await asyncio.gather(*tries)
@@ -382,14 +384,14 @@ class Sweeper:
         for batch in batches(
             await self._sweeps.refresh([each for each in read.due if _is_uncontested(each[1])])
         ):
-            error = await self._tried(
+            error = await self._try_broadcast(
                 batch[0].claim, self._fee_bumper.sweep_together(batch, height, feerate_per_kw)
             )
             if isinstance(error, ChainUnavailable):
                 raise error
             if error is not None and len(batch) > 1 and batch[0].spender is None:
                 for sweepable in batch:  # one bad output must not block the others
-                    await self._tried(
+                    await self._try_broadcast(
                         sweepable.claim, self._fee_bumper.sweep_together([sweepable], height, feerate_per_kw)
                     )
 
@@ -472,7 +474,7 @@ class Sweeper:
         # a shorter target is never cheaper
         return {target: max(found[n:]) for n, target in enumerate(TARGETS)}
 
-    async def _tried(self, claim: ClaimableOutput, bidding: Awaitable[None]) -> Exception | None:
+    async def _try_broadcast(self, claim: ClaimableOutput, bidding: Awaitable[None]) -> Exception | None:
         """Run one broadcast, and log and return its error, so that the others go on."""
         try:
             await bidding

@@ -346,7 +346,7 @@ class WalletFeeBumper:
             return sweepables[0].claim, self._release_for_htlcs(sweepables[0].claim, bump, demand)
         return sweepables[0].claim, self._send_htlcs(sweepables, bump, demand)
 
-    async def _signed(
+    async def _check_and_sign(
         self, bare: bytes, claims: Sequence[ClaimableOutput], bump: PlannedBump, demand: WalletFeeDemand
     ) -> bytes:
         """Check the fee caps, then sign the wallet inputs.
@@ -369,7 +369,7 @@ class WalletFeeBumper:
         )
         bare = unsigned(sweepables, [*(claim.pays for claim in claims if claim.pays), *change], inputs)
         tx = await signed_by_us(
-            sweepables, await self._signed(bare, claims, bump, demand)
+            sweepables, await self._check_and_sign(bare, claims, bump, demand)
         )  # bolt5.htlc_txs.fee
         await self._sweeps.place(claims, tx, bump.selection.feerate_per_kw)
         return tx
@@ -388,7 +388,7 @@ class WalletFeeBumper:
         inputs, change = added(chosen, await self._health.script_for(anchor.outpoint, can_wait=can_wait))
         inputs.append(TxIn(*anchor.outpoint, RELEASE_SEQUENCE if stuck.is_truc else REPLACEABLE_SEQUENCE))
         bare = Transaction(anchor.version, tuple(inputs), tuple(change), 0).serialize()
-        complete = await self._signed(bare, [anchor], bump, demand)
+        complete = await self._check_and_sign(bare, [anchor], bump, demand)
         child = signed(record.channel, record.keys, anchor, complete, len(inputs) - 1)
         if bump.is_self_funded and stuck.balance is not None:
             child = signed(record.channel, record.keys, stuck.balance, child, 0)
@@ -453,7 +453,7 @@ class WalletFeeBumper:
     ) -> bytes:
         inputs, change = added(bump.selection, await self._health.script_for(claim.outpoint, can_wait=True))
         marked = tuple(replace(each, sequence=RELEASE_SEQUENCE) for each in inputs)
-        return await self._signed(
+        return await self._check_and_sign(
             Transaction(VERSION, marked, tuple(change), 0).serialize(), [], bump, demand
         )
 

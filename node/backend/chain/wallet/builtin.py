@@ -242,7 +242,7 @@ class BuiltinWallet:
         return {each.tx.txid: each.tx.raw for each in found if each and self.tracker.moves_funds(each.tx)}
 
     async def wallet_transaction(self, txid: bytes) -> bytes:
-        return self._known(txid).tx.raw
+        return self._require_known_tx(txid).tx.raw
 
     async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[TxOwnership]:
         del network  # the keys have it
@@ -256,7 +256,7 @@ class BuiltinWallet:
         """The unconfirmed transactions that reserve their inputs. An evicted fee bump does not."""
         return [each.tx.txid for each in self.tracker.open() if each.is_sent]
 
-    def _known(self, txid: bytes) -> TrackedTx:
+    def _require_known_tx(self, txid: bytes) -> TrackedTx:
         if (known := self.tracker.known.get(txid)) is None:
             raise DoesNotExist(
                 f"txid: the wallet has no such transaction: {txid[::-1].hex()}; see `transactions`"
@@ -382,7 +382,7 @@ class BuiltinWallet:
         await self._journal.stored()
 
     def _abandon(self, txid: bytes) -> None:
-        known, txid_hex = self._known(txid), txid[::-1].hex()
+        known, txid_hex = self._require_known_tx(txid), txid[::-1].hex()
         if known.height or self.tracker.is_in_mempool(txid) or txid in self.sync.sending:
             raise Refused(f"txid: {txid_hex} is in a block or in the mempool, and cannot be abandoned")
         spent = (each.outpoint for parent in self.tracker.ancestors(txid) for each in parent.tx.inputs)

@@ -101,12 +101,12 @@ class WalletSelector:
         self.was_moved = store.meta(KEY) == MOVED
         self.is_moving = False  # a migration has begun, and is not finished
         if config.wallet.kind not in ("", self.kind):
-            self._contradicted()
+            self._handle_contradicting_setting()
         self._is_new_seed = is_new_seed
         self._birthday_height = config.wallet.birthday_height
         self._forgotten_height: int | None = None
 
-    def _contradicted(self) -> None:
+    def _handle_contradicting_setting(self) -> None:
         if self.was_moved:  # a node that does not start defends no channel
             log.warning("wallet_kind_outdated", remedy="remove wallet.kind from the configuration")
             return

@@ -137,7 +137,7 @@ class Contributions:
             if record in self._selected:
                 raise Refused("the wallet is contributing to another transaction of this channel; try again")
             wallet = self._wallets.current
-            reused = await self._reused(request, coins)
+            reused = await self._reusable_inputs(request, coins)
             plan, prevtxs = await self._plan(request, reused, coins)
             await self._check_cost(request, plan, reused)
             is_confirmed = await self._client.unspent([each.outpoint for each in plan.inputs])
@@ -149,7 +149,7 @@ class Contributions:
         inputs = tuple(WalletInput(prevtxs[txid], vout) for txid, vout in amounts)
         return Contribution(inputs, (*request.outputs, *change), has_unconfirmed_input=not all(is_confirmed))
 
-    async def _reused(
+    async def _reusable_inputs(
         self, request: ContributionRequest, free: Collection[WalletCoin]
     ) -> list[CandidateUtxo]:
         """Our inputs of the attempts that this one replaces, as far as they still exist."""

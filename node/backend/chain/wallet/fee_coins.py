@@ -249,7 +249,7 @@ class FeeUtxoSource:
                 if await mempool.entry(tx.txid) is not None:
                     found[tx.txid] = inputs
                 elif wallet is not self._wallets.builtin and await mempool.lacks(tx.txid):
-                    evicted |= {each.outpoint: each for each in await self._unspent(tx, inputs)}
+                    evicted |= {each.outpoint: each for each in await self._inputs_if_unspent(tx, inputs)}
         if (builtin := self._wallets.builtin) is not None and builtin in self._answering:
             coins = (each for each in await builtin.last_resort_coins() if not is_needed(each.outpoint))
             evicted |= {each.outpoint: CandidateUtxo(each.outpoint, each.sat, each.script) for each in coins}
@@ -298,7 +298,9 @@ class FeeUtxoSource:
                 found.setdefault(spender or EVICTED, []).append(utxo)
         return found
 
-    async def _unspent(self, tx: ChainTransaction, inputs: Sequence[CandidateUtxo]) -> list[CandidateUtxo]:
+    async def _inputs_if_unspent(
+        self, tx: ChainTransaction, inputs: Sequence[CandidateUtxo]
+    ) -> list[CandidateUtxo]:
         """The inputs; empty if another version of the transaction is in the mempool or a block."""
         outpoints = [each.outpoint for each in tx.inputs]
         if any(await self._client.mempool_spenders(outpoints)):

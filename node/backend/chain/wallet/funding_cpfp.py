@@ -74,9 +74,9 @@ class FundingCpfp:
     async def bump(self, height: int, market_per_kw: int) -> None:
         """Bump the urgent fundings to at least `market_per_kw`. Called at startup and at every block."""
         delay_reasons = {}
-        if self._urgent(height):
+        if self._urgent_fundings(height):
             async with self._precedence.own(), self._reserve.spending:
-                for txid, (tx, at_stake) in self._urgent(height).items():
+                for txid, (tx, at_stake) in self._urgent_fundings(height).items():
                     try:
                         estimate = max(await self._client.fee_estimate(TARGETS[0]) or 0, market_per_kw)
                         async with self._fundings.exclusive():  # a force close may add a child too
@@ -86,7 +86,7 @@ class FundingCpfp:
                         log.warning("funding_not_bumped", txid=txid[::-1].hex(), error=str(error))
         self._delay_reasons = delay_reasons
 
-    def _urgent(self, height: int) -> dict[bytes, tuple[bytes, list[UrgentHtlc]]]:
+    def _urgent_fundings(self, height: int) -> dict[bytes, tuple[bytes, list[UrgentHtlc]]]:
         """The urgent fundings and their HTLCs, by txid: one transaction may fund several channels."""
         found: dict[bytes, list[UrgentHtlc]] = {}
         for channel in (record.channel for record in self._channels.by_id.values()):

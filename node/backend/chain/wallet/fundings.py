@@ -192,7 +192,7 @@ class WalletFunder:
         amount_sat, relocked = sum(effect.amount_sat for _, effect in wants), frozenset[Outpoint]()
         async with self._one:
             try:
-                unsafe = await self._unsafe_for(wants) | self._bumped(coins)
+                unsafe = await self._unsafe_for(wants) | self._check_bump_inputs(coins)
                 relocked = await self._prepare(coins, min_confirmations, unsafe)
                 made = await self._wallet.fund(
                     first.script, first.amount_sat, feerate_per_kw, more, coins, min_confirmations
@@ -227,7 +227,7 @@ class WalletFunder:
             elif relocked - self._reserved:  # leased or unsafe: fee bumps must see them again
                 await self._try_to_unlock()
 
-    def _bumped(self, chosen: Sequence[Outpoint]) -> frozenset[Outpoint]:
+    def _check_bump_inputs(self, chosen: Sequence[Outpoint]) -> frozenset[Outpoint]:
         """The inputs of fee bumps that may still confirm. Raises Refused where one of them is `chosen`."""
         for each in sorted(self.bump_inputs.outpoints.intersection(chosen)):
             raise Refused(f"coins: {outpoint_text(each)} {IN_A_BUMP}")
@@ -301,7 +301,9 @@ class WalletFunder:
         assert options.feerate_per_kw is not None
         async with self._one:
             try:
-                await self._prepare(options.coins, options.min_confirmations, self._bumped(options.coins))
+                await self._prepare(
+                    options.coins, options.min_confirmations, self._check_bump_inputs(options.coins)
+                )
                 made = await self._wallet.fund(
                     first.script,
                     first.sat,
@@ -461,7 +463,7 @@ class WalletFunder:
         """Block other coin selection, and yield the free UTXOs. Raises Refused unless `chosen` are among them."""
         async with self._one:
             try:
-                unsafe = self._bumped(chosen)
+                unsafe = self._check_bump_inputs(chosen)
                 if self._wallets.kind == "bitcoind":
                     unsafe |= frozenset(outputs_of(contested(await unconfirmed(self._wallet))))
                 await self._prepare(chosen, 0, unsafe)

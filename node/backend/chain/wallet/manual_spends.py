@@ -145,7 +145,7 @@ class ManualSpends:
             if change is None:
                 chosen = await self._child(outpoint, feerate_per_kw, max_fee_sat)
             else:  # the anchor reserve is not asked: the balance lacks this output until the package is accepted
-                chosen = _selected(change.utxo, feerate_per_kw, max_fee_sat, None)
+                chosen = _select_cpfp_inputs(change.utxo, feerate_per_kw, max_fee_sat, None)
             child = await signed_child(self._wallet, chosen, await self._wallet.new_script())
         if change is None:
             return await self._wallet.send(child, is_child=True), chosen.fee_sat
@@ -172,7 +172,7 @@ class ManualSpends:
         if not self._client.is_trusted:  # a fallback could make ancestors up; the parent's weight is known
             ancestors = parse_transaction(parent).weight, entry.fee_sat
         utxo = CandidateUtxo(outpoint, output.sat, output.script, *ancestors)
-        chosen = _selected(utxo, feerate_per_kw, max_fee_sat, replaced)
+        chosen = _select_cpfp_inputs(utxo, feerate_per_kw, max_fee_sat, replaced)
         (details,) = await self._wallet.wallet_details([parent], self._wallets.network)
         if coin.is_trusted or len(details.our_inputs) == len(
             parse(parent).inputs
@@ -258,7 +258,7 @@ class ManualSpends:
             )
 
 
-def _selected(
+def _select_cpfp_inputs(
     utxo: CandidateUtxo, feerate_per_kw: int, max_fee_sat: int | None, replaced: MempoolEntry | None
 ) -> FeeInputSelection:
     if not is_usable(utxo.script):

@@ -85,7 +85,7 @@ class WithdrawalRbf:
         if not less_fee:  # the balance does not count the change of a transaction that no mempool has
             pending_sat = 0 if is_in_mempool else sum(each.sat for each in change)
             await self._fundings.check_reserve(0, plan.fee_sat - old_fee_sat - pending_sat)
-        return await self._signed(plan, [each.script for each in change], old.locktime), plan.fee_sat
+        return await self._build_and_sign(plan, [each.script for each in change], old.locktime), plan.fee_sat
 
     async def _withdrawal(self, txid: bytes) -> TxOwnership:
         shown = txid[::-1].hex()
@@ -185,7 +185,7 @@ class WithdrawalRbf:
             and not (each.outpoint in taken or self._is_needed(each.outpoint))
         ]
 
-    async def _signed(self, plan: CoinSelection, scripts: list[bytes], locktime: int) -> bytes:
+    async def _build_and_sign(self, plan: CoinSelection, scripts: list[bytes], locktime: int) -> bytes:
         scripts += [await self._wallet.new_script() for _ in plan.change_sat[len(scripts) :]]
         bare = unsigned(plan, scripts[: len(plan.change_sat)], locktime, lambda places: places - 1)
         return await self._wallet.sign(

@@ -121,7 +121,7 @@ class WalletScanner:
             else:
                 await self._read(BlockId(tip.height + 1, following))
         if self.state.is_restoring and self.state.rescan_next is None:
-            self._restored()
+            self._finish_restore()
 
     async def _below(self, tip: BlockId, *, is_shorter: bool) -> BlockId:
         """The block to rewind to from one that left the active chain. Raises if bitcoind only lags."""
@@ -281,7 +281,7 @@ class WalletScanner:
             "rescan_finished", height=self.state.tip.height, utxos=len(self._tracker.confirmed_outpoints)
         )
 
-    def _restored(self) -> None:
+    def _finish_restore(self) -> None:
         self._tracker.addresses.skip_lost()
         self.state = replace(self.state, is_restoring=False)
         if self.state.needs_full_rescan:

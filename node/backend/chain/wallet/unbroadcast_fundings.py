@@ -55,23 +55,23 @@ class UnbroadcastFundings:
 
     def on_tick(self, opens: PsbtFundingFlows) -> None:
         """Take over the withheld fundings that others have broadcast, to rebroadcast them and watch their inputs."""
-        if not self._is_adopting and self._signed():
+        if not self._is_adopting and self._signed_fundings():
             self._is_adopting = True
             self._runtime.spawn(self._adopt(opens), "withheld fundings")
 
-    def _signed(self) -> dict[bytes, bytes]:
+    def _signed_fundings(self) -> dict[bytes, bytes]:
         return {
             txid: tx for txid, tx in self._fundings.withheld.items() if tx not in self._fundings.unpublished
         }
 
     async def _adopt(self, opens: PsbtFundingFlows) -> None:
         try:
-            for txid, tx in self._signed().items():
+            for txid, tx in self._signed_fundings().items():
                 with suppress(Refused):  # tried again at the next sweep
                     if await self._client.mempool_entry(txid) is None:
                         continue
                     async with self._fundings.exclusive():
-                        if txid in self._signed():
+                        if txid in self._signed_fundings():
                             opens.check_not_paid(parse(tx).outputs, txid)
                             await self._hand_over(tx)
         finally:

@@ -103,12 +103,16 @@ class WatchRescanner:
     @property
     def keys(self) -> frozenset[Key]:
         """The watches for which blocks are left to read."""
-        return frozenset().union(*map(self._wanted, (*self._active, *self._parked)))
+        return frozenset().union(*map(self._watches_to_search, (*self._active, *self._parked)))
 
     @property
     def unread(self) -> UnreadableBlocks | None:
         failed = [search for search in (*self._active, *self._parked) if search.error]
-        needs = [(search, key, since) for search in failed for key, since in self._wanted(search).items()]
+        needs = [
+            (search, key, since)
+            for search in failed
+            for key, since in self._watches_to_search(search).items()
+        ]
         if not needs:
             return None
         return UnreadableBlocks(
@@ -171,7 +175,7 @@ class WatchRescanner:
         if self._unverified and self._verify_backoff.is_over:
             yield await self._verify()
 
-    def _wanted(self, search: _Rescan) -> dict[Key, int]:
+    def _watches_to_search(self, search: _Rescan) -> dict[Key, int]:
         highest = search.highest_height
         return {
             key: since
@@ -183,7 +187,7 @@ class WatchRescanner:
         if search.unchecked:
             await self._check(search)
             return None
-        search.since = self._wanted(search)
+        search.since = self._watches_to_search(search)
         lowest = max(0, min(search.since.values(), default=0))
         if search.since and search.retries:
             return await self._retry(search)
@@ -199,7 +203,7 @@ class WatchRescanner:
         """Check the UTXO set: an output that is still unspent needs no rescan."""
         part, search.unchecked = search.unchecked[:WATCHES_AT_ONCE], search.unchecked[WATCHES_AT_ONCE:]
         try:
-            unspent = await self._unspent(part, needs_trust=True)
+            unspent = await self._ask_if_unspent(part, needs_trust=True)
         except Refused as error:  # the blocks tell the same, only more slowly
             log.debug("not_looked_up", error=str(error))
             search.spent.update(part, search.unchecked)
@@ -258,7 +262,7 @@ class WatchRescanner:
     async def _verify(self) -> OutputsGone:
         part = list(islice(self._unverified, WATCHES_AT_ONCE))
         try:
-            unspent = await self._unspent(part)
+            unspent = await self._ask_if_unspent(part)
         except Refused as error:
             log.warning("not_looked_up", error=str(error))
             self._verify_backoff.begin()
@@ -267,7 +271,7 @@ class WatchRescanner:
             self._unverified.pop(key, None)
         return OutputsGone(tuple(key for key, is_there in unspent.items() if not is_there))
 
-    async def _unspent(self, keys: Collection[Key], *, needs_trust: bool = False) -> dict[Key, bool]:
+    async def _ask_if_unspent(self, keys: Collection[Key], *, needs_trust: bool = False) -> dict[Key, bool]:
         """Whether the output of each spend watch among `keys` is unspent. Raises Refused."""
         spends, tip = self._watches.spends, self._watches.tip
         asked = {key: spends[key].outpoint for key in keys if key in spends}

@@ -236,7 +236,7 @@ def _match_block(
         if watches.by_script:
             for output in tx.outputs:
                 keys.update(watches.by_script.get(output.script, ()))
-        for key in _allowed(keys, only):
+        for key in _filter_keys(keys, only):
             if watches.waits(key):  # of two that pay one script, the first
                 watches.confirms[key] = replace(watches.confirms[key], found=TxLocation(height, tx_index, tx))
                 watches.shallow.add(key)
@@ -249,7 +249,7 @@ def _match_spends(
 ) -> list[WatchNotification]:
     news: list[WatchNotification] = []
     for i in tx.inputs:
-        for key in _allowed(watches.by_outpoint.get((i.txid, i.vout)), only):
+        for key in _filter_keys(watches.by_outpoint.get((i.txid, i.vout)), only):
             watch = watches.spends[key]
             unconfirmed_news = watch.mempool and (watch.spender is None or watch.spender.txid != tx.txid)
             if watch.height is None and (height is not None or unconfirmed_news):
@@ -267,7 +267,7 @@ def _mark_spent(watches: Watches, keys: Iterable[Key]) -> list[WatchNotification
 
 def _evict(watches: Watches, outpoints: frozenset[Outpoint]) -> list[WatchNotification]:
     keys = {key for outpoint in outpoints for key in watches.by_outpoint.get(outpoint, ())}
-    gone = [key for key in _allowed(keys, None) if watches.waits(key) and watches.spends[key].spender]
+    gone = [key for key in _filter_keys(keys, None) if watches.waits(key) and watches.spends[key].spender]
     for key in gone:
         _put_spend(watches, replace(watches.spends[key], spender=None))
     return [OutpointUnspent(key) for key in gone]
@@ -308,7 +308,7 @@ def _undo(watches: Watches, height: int) -> list[WatchNotification]:
     return news
 
 
-def _allowed(keys: set[Key] | None, only: frozenset[Key] | None) -> list[Key]:
+def _filter_keys(keys: set[Key] | None, only: frozenset[Key] | None) -> list[Key]:
     """The keys that `only` allows, in a deterministic order."""
     if not keys:  # as for almost all
         return []

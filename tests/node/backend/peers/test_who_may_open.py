@@ -10,7 +10,7 @@ from splice_town import CAPACITY_SAT, in_a_splice_town
 from town import elapse
 from wallets import rpc
 
-from node.backend.api.server import _checked
+from node.backend.api.server import _check_arguments
 from node.backend.peers import acceptor
 from node.channel import events as ev
 from node.errors import AlreadyDone, DoesNotExist, Invalid, Refused
@@ -276,7 +276,7 @@ async def test_open_takes_a_routing_policy_and_close_a_feerate(network):
 
     async def ask(name, **arguments):
         """As over HTTP, where nested arguments arrive as JSON."""
-        return await hub.ask(name, **_checked(CALLS[name].signature, arguments))
+        return await hub.ask(name, **_check_arguments(CALLS[name].signature, arguments))
 
     async def open_with(**policy):
         return (await lnnode(ask, daily.open_channel, [peer.node_id, "500k"], yes=True, **policy)).split()[1]
