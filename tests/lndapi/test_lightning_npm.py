@@ -106,7 +106,7 @@ async def test_being_paid_and_paying(stage, client):
     assert (await client("getPayments", limit=5))["payments"][0]["id"] == asked["payment_hash"]
 
 
-async def test_the_graph(stage, client):
+async def test_the_client_reads_the_graph(stage, client):
     node = await client("getNode", public_key=stage.alice.node_id)
     assert node["alias"] == "alice"
     (channel,) = (await client("getChannels"))["channels"]
@@ -127,7 +127,7 @@ async def test_the_htlc_interceptor(stage, client):
     buyer.paying.cancel()
 
 
-async def test_a_hold_invoice(stage, client):
+async def test_the_client_settles_a_hold_invoice(stage, client):
     secret = b"\11" * 32
     made = await client("createHodlInvoice", tokens=100, id=hashlib.sha256(secret).hexdigest())
     paying = asyncio.create_task(stage.alice.call("pay", bolt11=made["request"], timeout_s=30))

@@ -318,7 +318,7 @@ async def test_transaction_fee_estimate(stage):
     assert int(asked["sat_per_kw"]) >= int(asked["min_relay_fee_sat_per_kw"]) == 253
 
 
-async def test_fees(stage):
+async def test_a_fee_policy_is_set_and_read_back(stage):
     (channel,) = (await stage.get("/v1/channels"))["channels"]
     txid, output = channel["channel_point"].split(":")
     wanted = {"base_fee_msat": "7", "fee_rate_ppm": 321, "time_lock_delta": 77}
@@ -354,7 +354,7 @@ async def test_hold_invoices(stage):
     ] == "failed"
 
 
-async def test_peers(stage):
+async def test_errors_about_peers_have_lnds_words(stage):
     address = {"pubkey": stage.alice.node_id, "host": stage.alice.address}
     async with stage.ask("POST", "/v1/peers", json={"addr": address}) as response:
         assert "already connected" in (await response.json())["message"]

@@ -51,7 +51,7 @@ def test_a_macaroon_verifies_only_with_its_root_key():
         (b"only-on-sundays", False),
     ],
 )
-def test_a_caveat(caveat, holds):
+def test_a_macaroon_opens_only_if_its_caveat_holds(caveat, holds):
     assert (opened(KEY, narrowed(ADMIN, caveat), NOW) == b"admin") is holds
 
 

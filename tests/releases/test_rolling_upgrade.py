@@ -95,7 +95,7 @@ def in_a_cluster(story):
     run(told())
 
 
-def test_frontends_first():
+def test_splices_wait_for_the_backend_when_frontends_upgrade_first():
     async def story(cluster):
         for name in ("f1", "f2"):
             await cluster.upgrade(name)

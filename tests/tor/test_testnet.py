@@ -72,7 +72,7 @@ def test_nothing_leaves_the_network(network):
             probe.connect(("192.0.2.1", 9))
 
 
-def test_a_block_inside_ends_outside(network):
+def test_the_network_namespace_is_left_after_an_exception(network):
     before = Path("/proc/thread-self/ns/net").readlink()
     with contextlib.suppress(ZeroDivisionError), network.inside():
         _ = 1 / 0

@@ -57,7 +57,7 @@ async def test_a_password_on_a_port(lntor, guarded, network):
     assert "authenticated by password" in (await made.call("check"))[1]
 
 
-async def test_an_unreadable_cookie(lntor, network):
+async def test_an_unreadable_cookie_file_is_named_in_the_refusal(lntor, network):
     missing = network.directory / "no cookie"
     log = await refused(lntor, control={"cookie_file": str(missing)})
     assert str(missing) in log

@@ -21,7 +21,7 @@ CHECKSIG, CHECKMULTISIG, OP_2 = b"\xac", b"\xae", b"\x52"
         (CHECKSIG + b"\x4b\xac\xac", True, 1),  # nothing counts behind a broken push
     ],
 )
-def test_count(script, accurate, total):
+def test_sigops_of_a_script_are_counted(script, accurate, total):
     assert count(script, accurate=accurate) == total
 
 

@@ -268,7 +268,7 @@ def test_a_tower_checks_a_block(plan, monkeypatch):
 
 
 @pytest.mark.e2e
-def test_relay(plan):
+def test_the_relay_benchmark_reports_its_best_load(plan):
     figures = BENCHMARKS["relay"].run(replace(plan, seconds=0.2, loads=(RelayLoad(1, 1), RelayLoad(2, 21))))
     assert figures.keys() == {"lnsim"}
     found = figures["lnsim"]
@@ -382,7 +382,7 @@ def test_an_unknown_name_is_refused():
 
 
 @pytest.mark.e2e
-def test_as_a_command():
+def test_bench_prints_json_as_a_command():
     done = subprocess.run(
         [*command("lnsim"), "bench", "route", "--quick", "--json"], capture_output=True, text=True, check=True
     )

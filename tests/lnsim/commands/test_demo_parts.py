@@ -19,17 +19,17 @@ from node.errors import Refused
 @pytest.mark.parametrize(
     ("text", "seconds"), [("20s", 20), ("20", 20), ("1.5m", 90), ("250ms", 0.25), ("1h", 3600)]
 )
-def test_durations(text: str, seconds: float) -> None:
+def test_a_duration_is_parsed(text: str, seconds: float) -> None:
     assert duration(text) == seconds
 
 
 @pytest.mark.parametrize("text", ["", "0s", "-1s", "soon", "5d"])
-def test_no_durations(text: str) -> None:
+def test_what_is_no_duration_is_refused(text: str) -> None:
     with pytest.raises(Refused, match="use 20s"):
         duration(text)
 
 
-def test_faults() -> None:
+def test_a_scheduled_kill_is_parsed() -> None:
     assert fault("frontend@8s") == ScheduledKill("frontend", 8)
     assert fault("f2@1m") == ScheduledKill("f2", 60)
     for wrong in ("frontend", "alice@3s", "f0@1s", "frontend@"):

@@ -16,7 +16,7 @@ def test_parallel_channels_are_built_over_one_connection():
     assert result.holds, result.complaints
 
 
-def test_explore_draws_them():
+def test_explore_draws_parallel_channels():
     drawn = edges(scenario_of(46).topology)
     by_pair = Counter(frozenset((edge.opener, edge.acceptor)) for edge in drawn)
     assert by_pair.keys() == {frozenset(("near1", "hub")), frozenset(("near1", "far1"))}

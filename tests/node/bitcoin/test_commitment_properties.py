@@ -184,7 +184,7 @@ def signed_by_both(htlc: HtlcTransaction, side: CommitmentParams, amount_sat: in
 
 
 @pytest.mark.parametrize("form", [STATIC_REMOTEKEY, ANCHORS], ids=lambda form: form.name)
-def test_a_full_commitment(form: CommitmentFormat) -> None:
+def test_a_commitment_with_966_htlcs_is_standard(form: CommitmentFormat) -> None:
     """966 HTLCs, all there may be: more outputs than one byte counts, and still a standard transaction."""
     side = full_side(form)
     htlcs = [

@@ -126,7 +126,7 @@ async def test_an_error_has_a_class_and_the_code(client, node, raised, kind_of_e
         assert (type(error), error.code) == (kind_of_error, code)
 
 
-async def test_passwords(kind, address):
+async def test_passwords_are_checked_and_not_shown(kind, address):
     assert "sesame" not in repr(kind(address, "sesame"))
     for password, code in (("", ErrorCode.UNAUTHORIZED), ("eyes", ErrorCode.FORBIDDEN)):
         with pytest.raises(ln.Unauthorized) as caught:

@@ -88,7 +88,7 @@ def stored(amount, keysend=False):
     return StorePaymentReceived(HASH, PREIMAGE, amount, keysend)
 
 
-def test_one_part():
+def test_a_payment_of_one_part_settles_at_once():
     payment, effects = run(INVOICED, part())
     assert effects == [stored(1_000), SettleHtlc(key(0), PREIMAGE)]
     assert payment.preimage == PREIMAGE
@@ -98,7 +98,7 @@ def test_twice_the_amount_is_still_welcome():
     assert run(INVOICED, part(amount=2_000, total=2_000))[1][0] == stored(2_000)
 
 
-def test_an_open_amount():
+def test_an_invoice_without_an_amount_takes_any():
     payment = replace(INVOICED, promise=replace(PROMISE, amount_msat=None))
     assert run(payment, part(amount=7, total=7))[1][0] == stored(7)
 
@@ -129,7 +129,7 @@ def test_metadata_must_come_back():
     assert run(payment, part(payment_metadata=b"m"))[1][0] == stored(1_000)
 
 
-def test_an_unknown_hash():  # bolt4.final.unknown
+def test_an_htlc_with_an_unknown_hash_fails():  # bolt4.final.unknown
     payment, effects = run(NOTHING, part())
     assert payment.is_blank
     assert said(effects[0]) == IncorrectOrUnknownPaymentDetails(1_000, HEIGHT)

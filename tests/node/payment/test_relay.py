@@ -126,7 +126,7 @@ def test_forwards_what_pays_exactly_enough():  # bolt7.fees.accepted
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, bolt4.FailureMessage) else "",
 )
-def test_refuses(htlc, payload, channel, failure):  # bolt4.codes.place
+def test_a_bad_forward_gets_its_failure_code(htlc, payload, channel, failure):  # bolt4.codes.place
     decision = decided(replace(HTLC, **htlc), replace(PAYLOAD, **payload), (replace(CHANNEL, **channel),))
     assert said(decision) == failure
 

@@ -68,7 +68,7 @@ def test_a_payment_in_one_part():
     assert run(payment, PartFulfilled(0, PREIMAGE))[1] == ()
 
 
-def test_several_parts():  # bolt4.parts.at_once
+def test_the_first_fulfilled_part_settles_the_payment():  # bolt4.parts.at_once
     payment, sent = run(PAYMENT, StartPayment(0.0), found(path(600), path(400, first=9)))
     assert [s.part_id for s in sent] == [0, 1]
     assert sent[0].onion != sent[1].onion
@@ -284,7 +284,7 @@ class TestLimits:
         )
 
 
-def test_after_a_restart():
+def test_a_restarted_payment_searches_only_for_what_is_missing():
     payment, _ = run(PAYMENT, StartPayment(0.0), found(path(600), path(400, first=9)))
     assert run(payment, StartPayment(50.0))[1] == ()
     searching, _ = fails(payment, LocalRefusal("never added"))

@@ -113,7 +113,7 @@ def test_bytes_waiting_for_the_handshake_are_bounded() -> None:
         acts.receive(b"\0")
 
 
-def test_the_largest_message() -> None:  # bolt8.messages.size
+def test_the_largest_message_fills_the_largest_packet() -> None:  # bolt8.messages.size
     sender, receiver = transports()
     packet = sender.encrypt([bytes(MAX_MESSAGE_SIZE)])
     assert len(packet) == MAX_PACKET_SIZE

@@ -154,7 +154,7 @@ def test_another_chain_ends_the_session() -> None:
 @pytest.mark.parametrize(
     "message", [init(networks=CHAIN + b"\0"), encode(bolt1.Init(bytes(2_000), b"")), b"\0\x10\0", b"\0", b""]
 )
-def test_a_malformed_init(message: bytes) -> None:
+def test_a_malformed_init_is_refused(message: bytes) -> None:
     with pytest.raises(MalformedMessage):
         fresh().receive(message, START_S)
 

@@ -186,7 +186,7 @@ def test_a_balance_below_the_fee_is_counted_and_a_market_above_the_feerate_raise
     run(story())
 
 
-def test_the_commands():
+def test_the_tower_calls_add_list_and_remove_a_tower():
     async def story():
         async with guarded(has_tower=False) as scene:
             ask, registry = scene.alice.ask, scene.alice.backend.channels

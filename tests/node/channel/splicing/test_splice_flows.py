@@ -32,7 +32,7 @@ def no_complaints(pair):
 @pytest.mark.parametrize(
     ("name", "amount_sat"), [("alice", 500_000), ("alice", -200_000), ("bob", 70_000), ("bob", -300_000)]
 )
-def test_a_single_splice(kind, name, amount_sat):
+def test_either_side_splices_in_or_out(kind, name, amount_sat):
     pair = SplicePair(kind)
     end = getattr(pair, name)
     other = pair.other(end)

@@ -84,7 +84,7 @@ def test_the_peer_presents_the_shared_input_as_its_own():
     assert_aborted(pair, pair.alice, "of the peer's own")
 
 
-def test_an_oversized_transaction():
+def test_an_oversized_splice_transaction_is_aborted():
     pair = SplicePair()
     pair.start(pair.bob, 100_000)
     pair.until(pair.alice, bolt2.SpliceAck)

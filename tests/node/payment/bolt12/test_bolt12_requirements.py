@@ -191,7 +191,7 @@ def test_the_amount_of_an_invoice(raw, amount_msat):  # bolt12.invoice_writer.am
     assert request.amount_to_invoice(request.read(raw), REGTEST, NOW_S) == amount_msat
 
 
-def test_a_refund():
+def test_a_refund_has_only_the_fields_of_a_refund():
     # bolt12.refund_writer.fields, bolt12.refund_writer.omitted
     made = a_refund(issuer="shop", paths=(PATH,))
     assert types(made.raw) == [0, 10, 14, 18, 80, 82, 88, 90]

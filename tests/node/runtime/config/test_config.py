@@ -175,7 +175,7 @@ async def test_a_port_in_use_is_refused_by_name() -> None:
         ("unix:/run/x.sock", ("unix", "/run/x.sock", 0)),
     ],
 )
-def test_addresses(text: str, parts: tuple[str, str, int]) -> None:
+def test_an_address_is_split_and_joined(text: str, parts: tuple[str, str, int]) -> None:
     assert split_address(text) == parts
     if parts[0] == "tcp":
         assert join_address(*parts[1:]) == text

@@ -37,7 +37,7 @@ async def bitcoind(server, tmp_path):
         yield BitcoindClient(BitcoindRpc(http, cookie(tmp_path / ".cookie"), wallet=""))
 
 
-async def test_blocks(server, bitcoind):
+async def test_the_client_reads_blocks_by_height_and_hash(server, bitcoind):
     chain = server.node.chain
     tip = await bitcoind.best_block()
     assert tip == BlockId(110, chain.tip.hash)

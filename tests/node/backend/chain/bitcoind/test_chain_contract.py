@@ -64,7 +64,7 @@ def test_the_contract_covers_every_rpc_that_the_node_calls():
     }
 
 
-def test_the_tip(ledger):
+def test_the_calls_about_the_chain_tip_agree(ledger):
     info, tip = ledger.rpc("getblockchaininfo"), ledger.rpc("getbestblockhash")
     assert (info["chain"], info["pruned"], info["initialblockdownload"]) == ("regtest", False, False)
     assert info["blocks"] == info["headers"] == ledger.rpc("getblockcount")

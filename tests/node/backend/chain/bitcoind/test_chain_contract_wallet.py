@@ -42,7 +42,7 @@ def weights(*coins):
 # Addresses and balances
 
 
-def test_addresses(ledger, wallet):
+def test_new_addresses_belong_to_their_wallet(ledger, wallet):
     address = wallet("getnewaddress", "", "bech32")
     assert address != wallet("getnewaddress", "", "bech32")
     info, valid = wallet("getaddressinfo", address), ledger.rpc("validateaddress", address)
