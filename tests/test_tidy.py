@@ -20,6 +20,7 @@ PURE = tuple(
     for package in (
         "crypto",
         "wallet",
+        "feebump",
         "wire",
         "bitcoin",
         "peer",

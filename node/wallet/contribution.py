@@ -9,8 +9,8 @@ from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import TxOut
 from node.channel.interactive.fees import WALLET_INPUT_WEIGHT, contribution_fee_sat
 from node.channel.interactive.model import ContributionRequest
-from node.channel.onchain.fee_inputs import CHANGE_WEIGHT, CandidateUtxo, ancestor_deficit_sat
 from node.errors import Refused
+from node.feebump.fee_inputs import CHANGE_WEIGHT, CandidateUtxo, ancestor_deficit_sat
 from node.wallet.selection import SpendRequest, select
 
 MAX_INPUTS = 100  # of the 252 that both sides share

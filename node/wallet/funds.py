@@ -6,8 +6,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.bitcoin.block import ChainTransaction
-from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.errors import Refused
+from node.feebump.fee_inputs import CandidateUtxo
 from node.wallet.selection import CoinSelection, SpendRequest, is_economical, select
 from node.wallet.tracker import MATURITY, Outpoint, TrackedTx, TrackedUtxo, UtxoTracker
 

@@ -1,4 +1,4 @@
-"""Coin selection for withdrawals and funding transactions. Fee bumps of closes have their own: `wallet.planner`."""
+"""Coin selection for withdrawals and funding transactions. Fee bumps of closes have their own: `node.feebump.planner`."""
 
 from collections.abc import Iterable, Iterator, Sequence
 
@@ -8,8 +8,9 @@ from node.bitcoin.block import compact_size
 from node.bitcoin.fees import DUST_P2WPKH_SAT
 from node.bitcoin.scripts import is_witness_program
 from node.bitcoin.transaction import TxOut
-from node.channel.onchain.claim_fees import INCREMENT_PER_KW, fee_sat
-from node.channel.onchain.fee_inputs import (
+from node.errors import Refused
+from node.feebump.claim_fees import INCREMENT_PER_KW, fee_sat
+from node.feebump.fee_inputs import (
     CHANGE_WEIGHT,
     MIN_SPLIT_SAT,
     P2WPKH_INPUT_WEIGHT,
@@ -17,7 +18,6 @@ from node.channel.onchain.fee_inputs import (
     ancestor_deficit_sat,
     net_sat,
 )
-from node.errors import Refused
 
 BARE_WEIGHT = 34  # version, locktime and the segwit marker
 MAX_WEIGHT = 400_000  # of a standard transaction

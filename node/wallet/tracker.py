@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from node.bitcoin.block import Block, ChainTransaction
 from node.bitcoin.transaction import TxOut
-from node.channel.onchain.fee_inputs import is_fee_bump
+from node.feebump.fee_inputs import is_fee_bump
 from node.wallet.addresses import AddressPool
 
 Outpoint = tuple[bytes, int]

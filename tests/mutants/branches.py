@@ -25,7 +25,8 @@ AREAS = {
         "channel/deadlines.py",
         "channel/chain.py",
         "channel/onchain/",
-        "backend/chain/sweep/",
+        "feebump/",
+        "backend/chain/feebump/",
     ),
     "other payment code": ("payment/", "backend/payments/", "backend/relay/"),
 }

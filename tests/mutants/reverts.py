@@ -16,18 +16,18 @@ REVERTS = (
     ),
     Bug(
         "one UTXO pays for one HTLC per block",
-        "wallet/planner/jobs.py",
+        "feebump/planner/jobs.py",
         "len(batch) >= MAX_BATCH_SIZE",
         "len(batch) >= 1",
         also=(
-            Edit("wallet/planner/pool.py", "MAX_UNCONFIRMED_SCANNED = 64", "MAX_UNCONFIRMED_SCANNED = 0"),
-            Edit("channel/onchain/fee_inputs.py", "MAX_CHANGE_OUTPUTS = 8", "MAX_CHANGE_OUTPUTS = 1"),
+            Edit("feebump/planner/pool.py", "MAX_UNCONFIRMED_SCANNED = 64", "MAX_UNCONFIRMED_SCANNED = 0"),
+            Edit("feebump/fee_inputs.py", "MAX_CHANGE_OUTPUTS = 8", "MAX_CHANGE_OUTPUTS = 1"),
         ),
         needs="stuck_htlcs:incoming,stuck_htlcs:deadline",
     ),
     Bug(
         "a wallet that cannot afford the target feerate bids nothing",
-        "wallet/planner/bump_builder.py",
+        "feebump/planner/bump_builder.py",
         "if funded is not None and not draft.is_gain(job, current_per_kw, funded[0].feerate_per_kw):",
         "if funded is not None and funded[0].feerate_per_kw < target_per_kw:",
         needs="stuck_htlcs:deadline,fee_spike",
@@ -56,13 +56,13 @@ REVERTS = (
     # fees
     Bug(
         "the sweeper takes its own bid for a rival's",
-        "backend/chain/sweep/sweep_txs.py",
+        "backend/chain/feebump/sweep_txs.py",
         "is_rival = not self.is_ours(outpoint, sweepable.spender)",
         "is_rival = True",
         also=(
-            Edit("backend/chain/sweep/sweep_txs.py", "needed = max(least, ", "needed = max(least * 2, "),
+            Edit("backend/chain/feebump/sweep_txs.py", "needed = max(least, ", "needed = max(least * 2, "),
             Edit(
-                "backend/chain/sweep/planner_input.py",
+                "backend/chain/feebump/planner_input.py",
                 "if txid is not None and self._sweeps.is_ours(outpoint, txid):",
                 "if False:",
             ),
@@ -71,12 +71,12 @@ REVERTS = (
     ),
     Bug(
         "the timeout of our own payment is bid as urgent",
-        "backend/chain/sweep/sweeper.py",
+        "backend/chain/feebump/sweeper.py",
         "return self._paired_htlc(HtlcKey(channel.channel_id, True, htlc_id)) is not None",
         "return True",
         also=(
             Edit(
-                "channel/onchain/claim_fees.py",
+                "feebump/claim_fees.py",
                 "return min(wanted, max(FIRST_FEERATE_FACTOR * next_block_per_kw, grown))",
                 "return wanted",
             ),

@@ -37,7 +37,7 @@ FAST_TESTS = (
 # Of these folders and files, the tests without a slow marker, PostgreSQL or Bitcoin Core.
 FAST_PATHS = (
     "tests/lnsim/opponent/",
-    "tests/node/backend/chain/sweep/test_hostile_mempool.py",
+    "tests/node/backend/chain/feebump/test_hostile_mempool.py",
     "tests/node/backend/channels/",
     "tests/node/backend/graph/",
     "tests/node/backend/link/",

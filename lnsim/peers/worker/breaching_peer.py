@@ -20,10 +20,10 @@ from node.bitcoin.transaction import (
 from node.channel.commitments import published
 from node.channel.fundings import on_candidates
 from node.channel.model import SAT, Channel, LocalCommit
-from node.channel.onchain.claim_fees import fee_sat
-from node.channel.onchain.fee_inputs import RELEASE_SEQUENCE
 from node.errors import Refused
-from node.wallet.planner.model import CHILD_WEIGHT
+from node.feebump.claim_fees import fee_sat
+from node.feebump.fee_inputs import RELEASE_SEQUENCE
+from node.feebump.planner.model import CHILD_WEIGHT
 from node.wire.ids import ChannelId
 
 # The node signs our commitment N only once it has our revocation of N-2. That of N-1 may still be in flight,

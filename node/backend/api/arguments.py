@@ -6,10 +6,10 @@ from typing import TypeVar
 
 from node.backend.payments.receiving import Sale
 from node.backend.store.tables import LAST, PageRange
-from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto.keys import is_valid_point
 from node.errors import Invalid
+from node.feebump.claim_fees import MAX_FEERATE_PER_KW
 from node.inputs.addresses import parse_address
 from node.payment import invoice as bolt11
 from node.payment.request import parse_invoice

@@ -22,15 +22,15 @@ from node.backend.chain.chain_start import (
 )
 from node.backend.chain.channel_lookup import ScidLookup
 from node.backend.chain.commitment_fees import CommitmentFeeUpdater
+from node.backend.chain.feebump.funding_cpfp import FundingCpfp
+from node.backend.chain.feebump.sweeper import Sweeper
 from node.backend.chain.public_channels import PUBLIC, PublicFundingWatcher
 from node.backend.chain.publisher import FUNDING, MUTUAL_CLOSE, SPLICE, TxPublisher
 from node.backend.chain.stress.stress import StressTester
-from node.backend.chain.sweep.sweeper import Sweeper
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.contributions import Contributions
 from node.backend.chain.wallet.funding_cancellation import FundingCanceller
 from node.backend.chain.wallet.funding_conflicts import FUNDING_INPUT, FundingConflictDetector
-from node.backend.chain.wallet.funding_cpfp import FundingCpfp
 from node.backend.chain.wallet.fundings import WalletFunder
 from node.backend.chain.wallet.health import WalletHealth
 from node.backend.chain.wallet.manual_spends import ManualSpends

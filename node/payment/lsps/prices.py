@@ -1,7 +1,7 @@
 """The on-chain part of an LSP channel's price, and the funding fee at which a sale is cancelled."""
 
 from node.channel.model import SAT
-from node.channel.onchain.claim_fees import fee_sat
+from node.feebump.claim_fees import fee_sat
 
 FUNDING_WEIGHT = 612  # a P2WPKH input, the channel and change
 RISE = 2  # times the cost that a price covers

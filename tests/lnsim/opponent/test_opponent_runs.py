@@ -182,7 +182,7 @@ def test_the_advised_deposit_loses_nothing_and_costs_what_was_forecast(seed):
 
 
 def test_a_forecast_that_is_too_low_is_blamed(monkeypatch):
-    monkeypatch.setattr("node.wallet.forecast.DIRECT_SUCCESS_WEIGHT", 10)
+    monkeypatch.setattr("node.feebump.forecast.DIRECT_SUCCESS_WEIGHT", 10)
     assert any("the forecast was" in violation for violation in run_plan(draw_forecast_plan(4)).violations)
 
 

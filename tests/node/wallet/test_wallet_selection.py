@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.transaction import TxOut
-from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.errors import Refused
+from node.feebump.fee_inputs import CandidateUtxo
 from node.wallet import signing
 from node.wallet.addresses import AddressPool
 from node.wallet.keys import Keychain, KeyPath

@@ -7,10 +7,10 @@ import time
 from msgspec.structs import replace
 
 from lnsim.commands.bench.plan import BenchmarkPlan, Figures
-from node.channel.onchain.claim_fees import TARGETS
-from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.crypto.hashes import sha256
-from node.wallet.planner.model import (
+from node.feebump.claim_fees import TARGETS
+from node.feebump.fee_inputs import CandidateUtxo
+from node.feebump.planner.model import (
     CommitmentFeeRequest,
     HtlcAtStake,
     HtlcFeeRequest,
@@ -19,8 +19,8 @@ from node.wallet.planner.model import (
     PlannerUtxo,
     ReplaceableTx,
 )
-from node.wallet.planner.plan import plan as plan_fees
-from node.wallet.planner.pool import CHANGE_SCRIPT
+from node.feebump.planner.plan import plan as plan_fees
+from node.feebump.planner.pool import CHANGE_SCRIPT
 
 HEIGHT, FEERATE_PER_KW = 900_000, 50_000
 HTLCS_PER_CHANNEL = 10

@@ -21,11 +21,11 @@ from node.channel import fundings, views
 from node.channel.commitments import published
 from node.channel.interactive.model import Outpoint
 from node.channel.model import UPDATING, Channel, FulfillResolution, UpdateState
-from node.channel.onchain.claim_fees import feerate_per_kw, sweep_weight
 from node.channel.onchain.claims import ClaimableOutput, claims
 from node.channel.onchain.spends import SETTLED_BLOCKS, breach_awaiting_log
 from node.channel.step import step
 from node.crypto.hashes import sha256
+from node.feebump.claim_fees import feerate_per_kw, sweep_weight
 from node.wire.ids import ChannelId
 
 MAX_A_LOOK = 24  # ends of channels: all of a small network, and of a large one some milliseconds' worth

@@ -6,17 +6,17 @@ from node.backend.api import arguments
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.chain.stress.stress import ScenarioForecast, StressTestResult
-from node.backend.chain.sweep.requests import bump_cost_sat
 from node.backend.channels.channels import ChannelRecord
 from node.channel import events as ev
 from node.channel.balance import expected_claims, limbo_sat
 from node.channel.closing.model import ClosingFeerates
 from node.channel.feerates import for_close
 from node.channel.model import ENDED, Channel
-from node.channel.onchain.claim_fees import MAX_FEERATE_PER_KW
 from node.channel.onchain.claims import ClaimableOutput
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
+from node.feebump.claim_fees import MAX_FEERATE_PER_KW
+from node.feebump.requests import bump_cost_sat
 from node.payment.request import onchain_address
 from node.schema.closing import (
     ChannelStress,

@@ -24,9 +24,9 @@ from node.bitcoin.psbt import signed_transaction, template
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import TxOut, parse, txid_of
 from node.channel.model import ChannelLifecycle
-from node.channel.onchain.claim_fees import fee_sat
 from node.channel.open_checks import LARGE_FUNDING_SAT
 from node.errors import AlreadyDone, ErrorCode, Invalid, Refused
+from node.feebump.claim_fees import fee_sat
 from node.schema.call import Empty
 from node.schema.opening import ChannelOptions, ChannelRequest, OpenResult, PsbtOpen
 from node.wire.features import Feature

@@ -8,9 +8,9 @@ from node.bitcoin.transaction import weight
 from node.channel import views
 from node.channel.model import OPENING, SAT, Channel, ChannelLifecycle, FulfillResolution, Htlc
 from node.channel.onchain.claims import claims, deadline_of
+from node.feebump.forecast import ForecastClose, ForecastHtlc
+from node.feebump.planner.model import ReplaceableTx
 from node.payment.htlc import HtlcKey
-from node.wallet.forecast import ForecastClose, ForecastHtlc
-from node.wallet.planner.model import ReplaceableTx
 from node.wire.ids import ChannelId
 
 PairedHtlcLookup = Callable[[HtlcKey], HtlcKey | None]

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from node.backend.channels.channels import ChannelRegistry
 from node.bitcoin.fees import HTLC_OUTPUT_WEIGHT, commitment_fee_sat, commitment_weight
 from node.channel.model import SAT, Channel, FulfillResolution, Htlc
-from node.channel.onchain.claim_fees import LAST_BUDGET_PERCENT, fee_sat
+from node.feebump.claim_fees import LAST_BUDGET_PERCENT, fee_sat
+from node.feebump.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, HTLC_WEIGHT, WALLET_WEIGHT
 from node.payment.htlc import HtlcKey
-from node.wallet.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, HTLC_WEIGHT, WALLET_WEIGHT
 from node.wire.ids import ChannelId
 
 SPLIT_WEIGHT = 2 * WALLET_WEIGHT  # the planner splits its change, which costs outputs and later inputs

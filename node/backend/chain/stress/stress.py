@@ -11,24 +11,24 @@ from msgspec import Struct
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.stress.closes import CloseModeler, PairedHtlcLookup, can_close
 from node.backend.chain.stress.htlc_limit import StressHtlcLimit
-from node.backend.chain.sweep.requests import exposure_of
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fee_coins import FeeUtxoSource, MempoolCache
 from node.backend.chain.wallet.fundings import WalletFunder
 from node.backend.chain.wallet.reserve import AnchorReserve, reserve_for_channels
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel.model import Channel
-from node.channel.onchain.fee_inputs import net_sat
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
+from node.feebump.fee_inputs import net_sat
+from node.feebump.forecast import ForceCloseForecast, ForecastWallet, Work, forecast
+from node.feebump.planner.model import PlannerUtxo
+from node.feebump.planner.pool import payable_sat
+from node.feebump.requests import exposure_of
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
 from node.runtime.batched_iteration import in_batches
 from node.runtime.config.stress import StressConfig
 from node.runtime.runtime import Runtime
-from node.wallet.forecast import ForceCloseForecast, ForecastWallet, Work, forecast
-from node.wallet.planner.model import PlannerUtxo
-from node.wallet.planner.pool import payable_sat
 from node.wire.ids import NodeId
 
 PAUSE_S = 10.0  # between two tests at the configured feerate

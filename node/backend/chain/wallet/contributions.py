@@ -25,8 +25,8 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.interactive.construction import MAX_PREVTX_BYTES
 from node.channel.interactive.model import Contribution, ContributionRequest, SharedTransaction, WalletInput
-from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.errors import Refused
+from node.feebump.fee_inputs import CandidateUtxo
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wallet import contribution

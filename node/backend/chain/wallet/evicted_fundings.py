@@ -23,15 +23,15 @@ from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.transaction import Transaction, parse, txid_of
-from node.channel.onchain.claim_fees import BARE_WEIGHT
-from node.channel.onchain.fee_inputs import (
+from node.errors import DoesNotExist, Refused
+from node.feebump.claim_fees import BARE_WEIGHT
+from node.feebump.fee_inputs import (
     CandidateUtxo,
     FeeInputSelection,
     FeeRequirement,
     is_usable,
     select,
 )
-from node.errors import DoesNotExist, Refused
 from node.runtime import logs
 from node.wallet.signing import VERSION
 

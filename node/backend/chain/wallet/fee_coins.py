@@ -25,12 +25,12 @@ from node.backend.chain.wallet.replaceable_contributions import ReplaceableContr
 from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, unconfirmed
 from node.bitcoin.block import ChainTransaction, parse_transaction
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TRUC_VERSION, TxIn, TxOut, parse
-from node.channel.onchain import fee_inputs
 from node.channel.onchain.claims import ClaimableOutput
-from node.channel.onchain.fee_inputs import CandidateUtxo, FeeInputSelection, is_usable
 from node.errors import Refused
+from node.feebump import fee_inputs
+from node.feebump.fee_inputs import CandidateUtxo, FeeInputSelection, is_usable
+from node.feebump.planner.model import PlannerUtxo, ReplaceableTx
 from node.runtime import logs
-from node.wallet.planner.model import PlannerUtxo, ReplaceableTx
 
 MAX_UNCONFIRMED = 500  # UTXOs whose ancestors are looked up, the largest first
 # Of ancestors that only a fallback reports, since it could invent them to raise our fee.

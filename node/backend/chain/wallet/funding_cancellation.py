@@ -13,8 +13,8 @@ from node.backend.chain.wallet.fundings import WalletFunder
 from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.transaction import parse
 from node.channel.model import ENDED, Channel
-from node.channel.onchain.fee_inputs import is_usable
 from node.errors import Refused
+from node.feebump.fee_inputs import is_usable
 from node.runtime import logs
 
 log = logs.get("funding")

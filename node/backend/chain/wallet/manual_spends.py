@@ -26,8 +26,9 @@ from node.backend.chain.wallet.unconfirmed import descendants, outputs_of, uncon
 from node.backend.channels.channels import ChannelRegistry
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.transaction import TxOut, parse, txid_of
-from node.channel.onchain.claim_fees import BARE_WEIGHT, BUDGET_PERCENT, INCREMENT_PER_KW
-from node.channel.onchain.fee_inputs import (
+from node.errors import AlreadyDone, DoesNotExist, Refused
+from node.feebump.claim_fees import BARE_WEIGHT, BUDGET_PERCENT, INCREMENT_PER_KW
+from node.feebump.fee_inputs import (
     MIN_SPLIT_SAT,
     CandidateUtxo,
     FeeInputSelection,
@@ -35,7 +36,6 @@ from node.channel.onchain.fee_inputs import (
     is_usable,
     select,
 )
-from node.errors import AlreadyDone, DoesNotExist, Refused
 from node.wallet.selection import MIN_RESERVE_UTXO_SAT
 
 

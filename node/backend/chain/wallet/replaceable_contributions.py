@@ -9,7 +9,7 @@ from node.backend.channels.channels import ChannelRegistry
 from node.channel import fundings
 from node.channel.interactive.model import SharedTransaction
 from node.channel.model import ENDED
-from node.channel.onchain.fee_inputs import CandidateUtxo
+from node.feebump.fee_inputs import CandidateUtxo
 
 
 class ReplaceableContribution(Struct, frozen=True):

@@ -21,9 +21,9 @@ from node.backend.channels.channels import ChannelRegistry
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import ChainTransaction, parse_transaction
 from node.bitcoin.transaction import TxOut, parse
-from node.channel.onchain.claim_fees import BUDGET_PERCENT, INCREMENT_PER_KW
-from node.channel.onchain.fee_inputs import CandidateUtxo, is_usable
 from node.errors import DoesNotExist, Refused
+from node.feebump.claim_fees import BUDGET_PERCENT, INCREMENT_PER_KW
+from node.feebump.fee_inputs import CandidateUtxo, is_usable
 from node.wallet.selection import CoinSelection, SpendRequest, select
 from node.wallet.signing import unsigned
 

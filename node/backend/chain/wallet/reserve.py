@@ -10,11 +10,11 @@ from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fee_coins import MempoolCache
 from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.channels.channels import ChannelRegistry
-from node.channel.onchain.claim_fees import TARGETS
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
+from node.feebump.claim_fees import TARGETS
+from node.feebump.planner.pool import payable_sat
 from node.runtime import logs
-from node.wallet.planner.pool import payable_sat
 from node.wallet.selection import MIN_RESERVE_UTXO_SAT, reserve_surcharge_sat, reserve_utxos
 
 SAT_PER_CHANNEL = 10_000  # a child and a claim at 25 sat a virtual byte

@@ -24,8 +24,8 @@ from node.channel import events as ev
 from node.channel.fundings import is_withdrawn
 from node.channel.interactive.model import SharedTransaction
 from node.channel.model import ENDED
-from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
+from node.feebump.fee_inputs import CandidateUtxo
 from node.runtime import logs
 from node.wire.ids import ChannelId
 

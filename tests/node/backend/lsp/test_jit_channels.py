@@ -11,7 +11,7 @@ from world_line import elapse
 
 from node.backend import metrics
 from node.backend.api.arguments import short_channel_id
-from node.backend.chain.sweep.sweeper import SweepSummary
+from node.backend.chain.feebump.sweeper import SweepSummary
 from node.backend.lsp import jit, order_channels
 from node.backend.lsp.order_channels import FORCE_CLOSE_BLOCKS
 from node.backend.payments.receiving import Sale

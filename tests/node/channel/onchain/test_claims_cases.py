@@ -21,10 +21,10 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.commitments import published
 from node.channel.model import ChannelLifecycle
-from node.channel.onchain.claim_fees import BUDGET_PERCENT, LAST_BUDGET_PERCENT, TARGETS, feerate_per_kw
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import claims
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, SETTLED_BLOCKS
+from node.feebump.claim_fees import BUDGET_PERCENT, LAST_BUDGET_PERCENT, TARGETS, feerate_per_kw
 from node.wire import bolt2
 
 ESTIMATES = dict.fromkeys(TARGETS, 2_000)

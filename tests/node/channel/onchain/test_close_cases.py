@@ -14,12 +14,12 @@ from node.channel.closing.model import ClosingFeerates
 from node.channel.commitments import published
 from node.channel.feerates import with_recent_feerates
 from node.channel.model import ChannelLifecycle
-from node.channel.onchain.claim_fees import TARGETS, cpfp_feerate_per_kw, feerate_per_kw
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import claims
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, SMALL_OUTPUT_WAIT_BLOCKS
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto.hashes import sha256
+from node.feebump.claim_fees import TARGETS, cpfp_feerate_per_kw, feerate_per_kw
 from node.wire import bolt1, bolt2
 
 

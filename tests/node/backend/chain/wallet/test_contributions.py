@@ -14,8 +14,8 @@ from node.bitcoin.transaction import TxOut
 from node.channel import effects as fx
 from node.channel.interactive import signatures
 from node.channel.interactive.model import Contribution, ContributionRequest
-from node.channel.onchain.fee_inputs import CandidateUtxo
 from node.errors import Refused
+from node.feebump.fee_inputs import CandidateUtxo
 from node.wallet import contribution
 from node.wire import bolt2
 

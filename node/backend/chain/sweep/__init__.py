@@ -1,1 +1,0 @@
-"""Sweeping the outputs of force closes, with RBF and anchor CPFP."""
