@@ -486,7 +486,7 @@ async def _self_check(
     has_api: bool = False,
     socks: str = "",
 ) -> bytes:
-    from node.operations.self_check import answer
+    from node.doctor.self_check import answer
 
     return await answer(settings, runtime.now(), has_api=has_api, socks=socks)
 

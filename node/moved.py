@@ -9,6 +9,7 @@ from importlib.util import find_spec
 from types import CodeType, ModuleType
 
 # A package stands for all its modules that have no line of their own. A tuple names the parts of a module that was split.
+# Where that module had become a package, the first part is the package.
 MOVED: dict[str, str | tuple[str, ...]] = {
     "lndapi.codec.plain": "lndapi.codec.json_mapping",
     "lndapi.gate": "lndapi.authorization",
@@ -335,11 +336,24 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "node.link.beats": "node.link.heartbeats",
     "node.link.presenting": "node.link.held_sessions",
     "node.operations.asking": "node.operations.node_options",
+    "node.operations.beanstalk": "node.install.beanstalk",
     "node.operations.care": "node.operations.maintenance",
-    "node.operations.doctor": "node.operations.doctor.checks",
-    "node.operations.doctor_backend": ("node.operations.doctor.backend", "node.operations.doctor.database"),
-    "node.operations.doctor_tor": "node.operations.doctor.tor",
-    "node.operations.finding": "node.operations.doctor.finding",
+    "node.operations.doctor": ("node.doctor", "node.doctor.checks"),
+    "node.operations.doctor.balancer": "node.install.balancer_checks",
+    "node.operations.doctor.command": "node.operations.doctor_command",
+    "node.operations.doctor_backend": ("node.doctor.backend", "node.doctor.database"),
+    "node.operations.doctor_tor": "node.doctor.tor",
+    "node.operations.finding": "node.doctor.finding",
+    "node.operations.host_services": "node.install.host_services",
+    "node.operations.launch": "node.install",
+    "node.operations.launch.commands": "node.operations.setup_commands",
+    "node.operations.launch.host_commands": "node.operations.host_commands",
+    "node.operations.probe": "node.access.probe",
+    "node.operations.render": "node.install.render",
+    "node.operations.render.commands": "node.operations.render_commands",
+    "node.operations.self_check": "node.doctor.self_check",
+    "node.operations.templating": "node.install.templating",
+    "node.operations.units": "node.install.units",
     "node.pathfinding.along": "node.pathfinding.build_route",
     "node.pathfinding.records": "node.pathfinding.score_table",
     "node.payment.attributed": "node.payment.attribution_analysis",
@@ -391,7 +405,8 @@ def places_of(old: str) -> tuple[str, ...]:
         package = package.rpartition(".")[0]
     if not package or (package != old and _became_package(package)):
         return ()
-    return tuple(place + old.removeprefix(package) for place in _listed(package))
+    places = _listed(package)
+    return places if package == old else (places[0] + old.removeprefix(package),)
 
 
 def _listed(old: str) -> tuple[str, ...]:

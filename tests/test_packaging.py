@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from node.operations.templating import TEMPLATES
+from node.install.templating import TEMPLATES
 
 ROOT = Path(__file__).parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]

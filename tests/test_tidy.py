@@ -72,7 +72,7 @@ BANS = [
         r"\"(SELECT|INSERT INTO|DELETE FROM|UPDATE) ",
         "a query of node.backend.store.tables",
         ("node",),
-        but=("node/backend/store/", "node/operations/", "node/tower/store.py"),  # the tower's own database
+        but=("node/backend/store/", "node/doctor/", "node/tower/store.py"),  # the tower's own database
     ),
     Ban(
         r"\b(grpc|protobuf)\b",
@@ -86,7 +86,7 @@ BANS = [
     Ban(
         r"\.(call|ask|lines)\([\"']|\bcall\(api",
         "the declared method, such as node.getinfo(), so that mypy checks the call",
-        ("node/operations", "lndapi"),
+        ("node/operations", "node/install", "node/doctor", "node/access", "lndapi"),
     ),
     # monkeypatch may lower a named limit, so that a test reaches it, or move temporary files; not replace behaviour.
     Ban(

@@ -1,1 +1,1 @@
-"""The operator's commands of `lnnode`: setup, daily use, maintenance and diagnosis."""
+"""The command line of `lnnode`: options, prompts and output. `node.install` and `node.doctor` do the work on a host."""

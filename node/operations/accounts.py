@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple, TypeVar
 
-from node.operations.node_options import CommandClient
+from node.access.command_client import CommandClient
 from node.operations.records import purpose
 from node.schema.accounting import DayTotals, LedgerEntry, LedgerInfo
 

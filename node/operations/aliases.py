@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from contextlib import suppress
 
+from node.access.command_client import CommandClient
 from node.errors import Refused
-from node.operations.node_options import CommandClient
 
 
 def peer_label(node_id: str, alias: str) -> str:

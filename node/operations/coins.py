@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.errors import DoesNotExist, Invalid, Refused
 from node.inputs.amounts import parse_sat
 from node.inputs.text import printable
@@ -23,7 +24,7 @@ from node.operations.daily import (
     print_json,
     print_table,
 )
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.schema.transactions import TransactionInfo
 from node.schema.wallet import CoinInfo
 

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.operations import (
     coins,
     daily,
@@ -30,12 +31,12 @@ from node.operations import (
     wallet,
     wallet_upkeep,
 )
+from node.operations import render_commands as render
+from node.operations import setup_commands as launch
 from node.operations.daily import PIPED_WIDTH
-from node.operations.doctor.command import doctor
+from node.operations.doctor_command import doctor
 from node.operations.durations import seconds
-from node.operations.launch import commands as launch
-from node.operations.node_options import CommandClient, with_node_options
-from node.operations.render import commands as render
+from node.operations.node_options import with_node_options
 from node.schema.cluster import ClusterInfo
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
@@ -80,7 +81,7 @@ def _bundles() -> None:
 
 def beanstalk(out: Annotated[Path, typer.Argument(help="The zip file to write.")]) -> None:
     """Bundle a frontend for AWS Elastic Beanstalk, configured by environment properties."""
-    from node.operations.beanstalk import bundle  # noqa: PLC0415 - only here
+    from node.install.beanstalk import bundle  # noqa: PLC0415 - only here
 
     typer.echo(f"{out}: {len(bundle(out))} files; upload it, then set LNNODE_BACKEND")
 

@@ -11,12 +11,13 @@ from typing import Annotated, TypedDict
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import ErrorCode, Refused
 from node.inputs.amounts import parse_msat, parse_sat
 from node.inputs.text import printable, quoted
 from node.operations.aliases import Aliases
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.operations.records import MESSAGE_TYPE, custom_records, purpose
 from node.operations.uptime import last_seen_text, uptime_text
 from node.payment.bolt12 import pasted

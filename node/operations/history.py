@@ -10,12 +10,13 @@ from typing import Annotated, TextIO
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.errors import Refused
 from node.inputs.text import csv_cell
 from node.operations.accounts import DAY_S, StatementPeriod, StatementRow, activity, statement
 from node.operations.aliases import Aliases
 from node.operations.daily import SHOWN, AsJson, Count, format_sat, print_json, print_table
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.schema.accounting import DayTotals
 
 MONTH_DAYS = 30

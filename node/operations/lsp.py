@@ -5,9 +5,10 @@ from typing import Annotated
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.operations.aliases import Aliases
 from node.operations.daily import SHOWN, AsJson, Count, format_sat, print_json, print_table
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.schema.lsp import LspOrderInfo
 
 app = typer.Typer(no_args_is_help=True)

@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.errors import ErrorCode, Refused
 from node.inputs.text import printable
 from node.operations.aliases import Aliases
@@ -18,7 +19,7 @@ from node.operations.daily import (
     print_json,
     print_table,
 )
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.runtime.config.loading import load_backend
 from node.schema.closing import ForceCloseInfo
 from node.schema.status import AlarmInfo
@@ -49,7 +50,7 @@ def alarms(node: CommandClient, as_json: AsJson = False) -> None:
 
 def _alarms_of(node: CommandClient) -> list[AlarmInfo]:
     """A backend exits on a full disk and after a long outage of its database; then its host shows the cause."""
-    from node.operations.doctor.alarms import ANSWER_S, host_alarms  # noqa: PLC0415 - only here
+    from node.doctor.alarms import ANSWER_S, host_alarms  # noqa: PLC0415 - only here
 
     try:
         return node.within(ANSWER_S).alarms()

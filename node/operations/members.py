@@ -10,10 +10,11 @@ from typing import Annotated, TypedDict, get_args
 import typer
 
 from node import certs
+from node.access.command_client import CommandClient
 from node.errors import FatalError, Invalid
 from node.operations.daily import PIPED_WIDTH
 from node.operations.durations import seconds
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.schema.cluster import FormerMember, MembershipInfo, TokenRole
 
 POLL_S = 0.25

@@ -2,17 +2,16 @@
 
 import inspect
 from collections.abc import Callable
-from functools import partial, wraps
+from functools import wraps
 from pathlib import Path
 from typing import Annotated, Any, Concatenate, ParamSpec
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.runtime.config.default_files import node_config
-from node.schema.api import BlockingApi
 
 DEFAULT_API = "unix:~/.lnnode/api.sock"
-ANSWER_S = 60.0
 
 P = ParamSpec("P")
 
@@ -48,34 +47,6 @@ OPTIONS: dict[str, tuple[Any, Any]] = {
         None,
     ),
 }
-
-
-class CommandClient(BlockingApi):
-    """The API client of one `lnnode` command. `config`: the file that gave its address, if one did."""
-
-    address = password = ""
-    config: Path | None = None
-
-    @classmethod
-    def at(
-        cls, api: str, password: str = "", authority: str = "", config: Path | None = None
-    ) -> "CommandClient":
-        """A client for this API. Empty arguments are taken from `config`."""
-        from node.runtime.http.api_client import ApiAccess, api_in, call  # noqa: PLC0415 - a frontend never needs it
-
-        filed = ApiAccess("") if config is None else api_in(config)
-        place = ApiAccess(api or filed.address, password or filed.password, authority or filed.authority)
-        client = cls(partial(call, place, answer_s=ANSWER_S))
-        client.address, client.password, client.config = (
-            place.address,
-            place.password,
-            None if api else config,
-        )
-        return client
-
-    def within(self, answer_s: float) -> "CommandClient":
-        """The same node, with another timeout for its answers."""
-        return CommandClient(partial(self.call, answer_s=answer_s))
 
 
 def with_node_options(command: Callable[Concatenate[CommandClient, P], None]) -> Callable[..., None]:

@@ -9,6 +9,7 @@ from typing import Annotated, TypeVar
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.errors import Invalid, Refused
 from node.inputs.amounts import parse_msat
 from node.inputs.text import quoted
@@ -28,7 +29,7 @@ from node.operations.daily import (
     waiting,
 )
 from node.operations.durations import seconds
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.payment.bolt12 import pasted
 from node.schema.invoices import Bolt11Info
 from node.schema.offers import Bolt12Info, OfferInfo, RefundInfo

@@ -8,6 +8,7 @@ from typing import Annotated
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.bitcoin.psbt import MAGIC
 from node.errors import Invalid
 from node.inputs.files import decode_text
@@ -25,7 +26,7 @@ from node.operations.daily import (
     print_table,
 )
 from node.operations.durations import seconds
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.schema.opening import PsbtOpen
 
 MAX_PSBT_BYTES = 700_000  # in base64, it fits into a request

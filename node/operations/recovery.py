@@ -12,12 +12,13 @@ from typing import Annotated, Any
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.errors import Invalid, Refused
 from node.inputs.text import printable
+from node.operations import setup_commands as launch
 from node.operations.daily import Yes, confirm_spending
 from node.operations.database import become_owner
-from node.operations.launch import commands as launch
-from node.operations.node_options import CommandClient, declare
+from node.operations.node_options import declare
 from node.operations.wallet_upkeep import POLL_S, follow_rescan, for_core
 from node.runtime.config.default_files import find_node_configs
 from node.runtime.config.loading import load_backend
@@ -53,8 +54,8 @@ def words(
 ) -> None:
     """Show the 24 recovery words of this host's seed. They restore the node key, channel keys and built-in wallet."""
     from node.crypto.mnemonic import words_of  # noqa: PLC0415 - a frontend never needs it
-    from node.operations.launch import seed  # noqa: PLC0415 - as above
-    from node.operations.launch import words as screen  # noqa: PLC0415 - as above
+    from node.install import seed  # noqa: PLC0415 - as above
+    from node.install import words as screen  # noqa: PLC0415 - as above
 
     settings = load_backend(config or next(iter(find_node_configs()), None))
     secret = seed.read(settings.directory / seed.FILE)
@@ -83,8 +84,8 @@ def export_keys(
 ) -> None:
     """Write the built-in wallet's private descriptors for `bitcoin-cli importdescriptors`. The node need not run."""
     from node.bitcoin.addresses import PREFIXES  # noqa: PLC0415 - a frontend never needs it
-    from node.operations.launch import seed  # noqa: PLC0415 - as above
-    from node.operations.launch.words import read_seed  # noqa: PLC0415 - as above
+    from node.install import seed  # noqa: PLC0415 - as above
+    from node.install.words import read_seed  # noqa: PLC0415 - as above
     from node.wallet.keys import Keychain  # noqa: PLC0415 - as above
 
     config = config or next(iter(find_node_configs()), None)
@@ -162,7 +163,7 @@ def recover(
 
 
 def _backups(named: Path | None, directory: Path | None, *, has_words: bool) -> list[Path]:
-    from node.operations.launch import frontend_backups  # noqa: PLC0415 - a frontend never needs it
+    from node.install import frontend_backups  # noqa: PLC0415 - a frontend never needs it
 
     if named is None:
         return frontend_backups.of_this_host(directory) if has_words else []
@@ -194,8 +195,8 @@ def _read_seed_and_backups(words_file: Path | None, backups: Sequence[Path]) -> 
     from node.backend.store.identity import backup_secret  # noqa: PLC0415 - a frontend never needs it
     from node.crypto.derivation import node_secret  # noqa: PLC0415 - as above
     from node.crypto.keys import public_key  # noqa: PLC0415 - as above
-    from node.operations.launch.frontend_backups import merge  # noqa: PLC0415 - as above
-    from node.operations.launch.words import read_seed  # noqa: PLC0415 - as above
+    from node.install.frontend_backups import merge  # noqa: PLC0415 - as above
+    from node.install.words import read_seed  # noqa: PLC0415 - as above
 
     for each in backups:
         each.stat()  # a mistyped path is reported before 24 words are typed
@@ -207,7 +208,7 @@ def _read_seed_and_backups(words_file: Path | None, backups: Sequence[Path]) -> 
 def _set_up(
     secrets: tuple[bytes, bytes], birthday: int | None, follow: Callable[[Path], None], setup: dict[str, Any]
 ) -> None:
-    from node.operations.launch.init import RestoreSource  # noqa: PLC0415 - loads much
+    from node.install.init import RestoreSource  # noqa: PLC0415 - loads much
 
     seed, sealed = secrets
     launch.init(**setup, restore=RestoreSource(seed, birthday, sealed, follow))
@@ -216,7 +217,7 @@ def _set_up(
 def _put_back(config: Path, secret: bytes, sealed: bytes, birthday: int | None) -> bool:
     """Restore seed and backup for a configuration that was written by hand. Returns whether the node runs."""
     from node.backend.store.identity import write_durably  # noqa: PLC0415 - a frontend never needs it
-    from node.operations.launch import seed  # noqa: PLC0415 - as above
+    from node.install import seed  # noqa: PLC0415 - as above
     from node.runtime.http.api_client import BackendUnreachable  # noqa: PLC0415 - as above
 
     settings, node = load_backend(config), CommandClient.at("", config=config)
@@ -315,7 +316,7 @@ def _connect(node: CommandClient, peers: Sequence[str]) -> list[str]:
 
 
 def _earlier_birthday(config: Path) -> int | None:
-    from node.operations.launch import seed  # noqa: PLC0415 - a frontend never needs it
+    from node.install import seed  # noqa: PLC0415 - a frontend never needs it
 
     settings = load_backend(config)
     if (earliest := seed.earlier_birthday(settings)) is not None:

@@ -8,6 +8,7 @@ from typing import Annotated, NamedTuple, NotRequired, TypedDict
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.errors import Invalid, Refused
 from node.inputs.amounts import parse_msat
 from node.inputs.text import printable
@@ -35,7 +36,7 @@ from node.operations.daily import (
     print_table,
     waiting,
 )
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.schema.forwards import (
     ChannelPolicy,
     DefaultPolicy,

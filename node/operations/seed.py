@@ -13,7 +13,7 @@ from node.runtime import seed_file
 from node.runtime.seed_file import EncryptedSeed, Method
 
 if TYPE_CHECKING:
-    from node.operations.launch.seed_storage import SeedStorage
+    from node.install.seed_storage import SeedStorage
 
 MIN_PASSPHRASE = 10  # characters
 
@@ -92,7 +92,7 @@ def unlock(config: Config = None, passphrase_file: PassphraseFile = None) -> Non
 
 
 def _place(config: Path | None) -> "SeedStorage":
-    from node.operations.launch.seed_storage import SeedStorage  # noqa: PLC0415 - a frontend never needs it
+    from node.install.seed_storage import SeedStorage  # noqa: PLC0415 - a frontend never needs it
 
     return SeedStorage(config)
 

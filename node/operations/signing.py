@@ -4,8 +4,9 @@ from typing import Annotated
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.errors import Refused
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 
 Message = Annotated[str, typer.Argument(help="The exact text; quote it for the shell.")]
 

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.errors import Refused
 from node.inputs.amounts import parse_sat, parse_signed_sat
 from node.inputs.text import quoted
@@ -22,7 +23,7 @@ from node.operations.daily import (
     print_json,
     waiting,
 )
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 
 Change = Annotated[
     str | None,

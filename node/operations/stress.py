@@ -5,10 +5,11 @@ from typing import Annotated
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.errors import Refused
 from node.operations.aliases import Aliases
 from node.operations.daily import KW_PER_VBYTE, AsJson, channel_name, given_per_kw, print_json, print_table
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.schema.closing import StressCosts, StressForecast
 
 MAX_SHOWN = 5  # channels

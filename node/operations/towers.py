@@ -5,9 +5,10 @@ from typing import Annotated
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.crypto.keys import public_key
 from node.operations.daily import AsJson, print_json, print_table
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.runtime.config.default_files import config_of
 from node.runtime.config.loading import load
 from node.runtime.config.tower import TowerConfig

@@ -7,9 +7,10 @@ from typing import Annotated, NamedTuple
 
 import typer
 
+from node.access.command_client import CommandClient
 from node.errors import ErrorCode, FatalError, Refused
 from node.operations.daily import AsJson, print_json, print_table
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 from node.runtime.extras import pip_command
 from node.runtime.release import release
 from node.runtime.runtime import SystemRuntime
@@ -57,7 +58,7 @@ def upgrade(
     if not check:
         _restart(node, wait_s, is_forced=force)
         return
-    from node.operations import host_services  # noqa: PLC0415 - loads much
+    from node.install import host_services  # noqa: PLC0415 - loads much
 
     steps, unseen = _members(node)
     target = max([release(), *(each.version for each in steps if each.version[:1].isdigit())], key=_number)
@@ -125,8 +126,8 @@ def _members(node: CommandClient) -> tuple[list[UpgradeStep], str]:
 
 def _of_member(member: MemberInfo) -> tuple[str, str]:
     """Its role and release. A leader of 0.3.0 does not note releases, but a standby's admin listener tells."""
-    from node.operations import self_check  # noqa: PLC0415 - loads much
-    from node.operations.probe import ProbeFailed  # noqa: PLC0415 - as above
+    from node.access.probe import ProbeFailed  # noqa: PLC0415 - as above
+    from node.doctor import self_check  # noqa: PLC0415 - loads much
 
     role = "standby" if member["role"] == "backend" else member["role"]
     if member["state"] in ("down", "unknown"):
@@ -201,7 +202,7 @@ def _no_leader(node: CommandClient) -> str:
 
 
 def _restart(node: CommandClient, wait_s: float, *, is_forced: bool) -> None:
-    from node.operations import host_services  # noqa: PLC0415 - loads much
+    from node.install import host_services  # noqa: PLC0415 - loads much
 
     if not host_services.has_systemd():
         raise Refused(

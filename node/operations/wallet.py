@@ -5,6 +5,8 @@ from typing import Annotated
 
 import typer
 
+from node.access.command_client import CommandClient
+from node.doctor.wallet_progress import migration_text, rescan_text
 from node.inputs.amounts import parse_sat
 from node.operations.coins import coins as list_coins
 from node.operations.daily import (
@@ -18,8 +20,8 @@ from node.operations.daily import (
     print_json,
     print_pairs,
 )
-from node.operations.node_options import CommandClient, with_node_options
-from node.operations.wallet_upkeep import USUAL_GAP, migration_text, rescan_text
+from node.operations.node_options import with_node_options
+from node.operations.wallet_upkeep import USUAL_GAP
 from node.payment.request import onchain_address
 from node.schema.wallet import WalletStatusInfo
 

@@ -8,10 +8,11 @@ from typing import Annotated, Any, cast
 
 import typer
 
-from node.inputs.text import printable
+from node.access.command_client import CommandClient
+from node.doctor.wallet_progress import migration_text, rescan_text
 from node.operations.daily import AsJson, SatPerVbyte, Yes, confirm_spending, given_per_kw, print_json
-from node.operations.node_options import CommandClient, with_node_options
-from node.schema.wallet import MigrationInfo, RescanProgress
+from node.operations.node_options import with_node_options
+from node.schema.wallet import MigrationInfo
 
 POLL_S = 0.5
 LINE_EVERY_PERCENT = 10  # of a rescan, where the output is no terminal
@@ -74,12 +75,6 @@ def rescan(
     )
 
 
-def rescan_text(rescan: RescanProgress) -> str:
-    how = "by block filters" if rescan["uses_filters"] else "reading every block"
-    stalled = f"; stalled: {printable(rescan['failure'])}" if rescan["failure"] else ""
-    return f"{rescan['percent']}%, at block {rescan['height']:,} of {rescan['to_height']:,}, {how}{stalled}"
-
-
 def follow_rescan(node: CommandClient) -> None:
     """Until none runs."""
     is_terminal, shown = sys.stdout.isatty(), None
@@ -130,17 +125,6 @@ def migrate_wallet(
             return  # somebody has finished it
         migration = latest
     typer.echo("\n".join(_afterwards(migration)))
-
-
-def migration_text(migration: MigrationInfo) -> str:
-    texts = {
-        "funding_reserve": "moving the anchor reserve first; bitcoind's wallet is in use until that has confirmed",
-        "sweeping": "the built-in wallet is in use; the rest of bitcoind's is on its way",
-        "watching": "the built-in wallet is in use; whatever bitcoind's wallet still receives is swept to it",
-    }
-    failure_text = f"; held up: {printable(migration['failure'])}" if migration["failure"] else ""
-    sent = f" ({', '.join(migration['txids'])})" if migration["txids"] else ""
-    return texts[migration["state"]] + sent + failure_text
 
 
 def _afterwards(migration: MigrationInfo) -> Iterator[str]:

@@ -18,8 +18,8 @@ from node.channel.static_backup import pack
 from node.cli import app
 from node.crypto.mnemonic import seed_of, words_of
 from node.errors import Refused
-from node.operations.launch.words import ASKED_WORDS
-from node.operations.launch.words import listed as in_columns
+from node.install.words import ASKED_WORDS
+from node.install.words import listed as in_columns
 from node.runtime.config.loading import load_backend
 from node.runtime.config.scope import named_in
 

@@ -7,8 +7,8 @@ from ports import HOST, free_port
 from lnsim.chain.server import ChainServer, ChainServerOptions
 from lnsim.process.waiting import wait_until
 from node.backend import metrics
-from node.operations.doctor import backend as doctor
-from node.operations.doctor.finding import Severity
+from node.doctor import backend as doctor
+from node.doctor.finding import Severity
 from node.runtime.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
 from node.runtime.config.model import BackendConfig, StandaloneConfig
 from node.runtime.runtime import SystemRuntime

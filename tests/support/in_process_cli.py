@@ -10,8 +10,8 @@ from decimal import Decimal
 
 import msgspec
 
+from node.access.command_client import CommandClient
 from node.operations.history import history
-from node.operations.node_options import CommandClient
 
 EPOCH = datetime.fromisoformat("1970-01-01")
 STYLE = re.compile(r"\x1b\[[\d;]*m")

@@ -2,8 +2,8 @@
 
 import time
 
-from node.operations.doctor import database as doctor_database
-from node.operations.doctor.finding import Severity
+from node.doctor import database as doctor_database
+from node.doctor.finding import Severity
 from node.runtime.config.model import BackendConfig
 
 

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from joined_cluster import JoinedCluster, until
 from msgspec.structs import replace
 
+from node.access.offline_settings import OfflineSettings
 from node.backend.backend import Backend
 from node.backend.start_checks import start_check
-from node.operations.offline_settings import OfflineSettings
 from node.runtime.config import scope
 from node.runtime.config.installation import file_of
 from node.runtime.config.model import BackendConfig

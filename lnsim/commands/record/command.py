@@ -11,8 +11,9 @@ from lnsim.commands.options import fail, refusing
 from lnsim.commands.record.history import LndRestAccess, from_lnd, from_node
 from lnsim.commands.record.replay import scenario_of
 from lnsim.scenario.load import dump
+from node.access.command_client import CommandClient
 from node.operations.durations import seconds
-from node.operations.node_options import CommandClient, with_node_options
+from node.operations.node_options import with_node_options
 
 LND = Path("~/.lnd")
 

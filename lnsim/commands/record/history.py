@@ -9,8 +9,8 @@ from typing import Any
 
 from msgspec import Struct
 
+from node.access.command_client import CommandClient
 from node.errors import Refused
-from node.operations.node_options import CommandClient
 
 US, NS = 1_000_000, 1_000_000_000
 PAGE = 10_000  # forwards of one answer

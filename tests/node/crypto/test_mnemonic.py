@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from node.crypto.mnemonic import HEADING, bip39_seed, seed_of, words_of
 from node.errors import Invalid
-from node.operations.launch.words import WARNING, listed
+from node.install.words import WARNING, listed
 
 SEED = bytes.fromhex("68a79eaca2324873eacc50cb9c6eca8cc68ea5d936f98787c60c7ebc74e6ce7c")
 PHRASE = (

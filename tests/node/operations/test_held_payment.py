@@ -2,9 +2,9 @@
 
 import pytest
 
+from node.access.command_client import CommandClient
 from node.errors import ErrorCode, Refused
 from node.operations.daily import pay
-from node.operations.node_options import CommandClient
 
 INVOICE = {"amount_msat": 1_000, "description": "", "node_id": "02", "payment_hash": "ab"}
 

@@ -10,8 +10,7 @@ from installed_host import Terminal, lnnode
 
 from node.backend.store import identity
 from node.errors import Refused
-from node.operations import units
-from node.operations.launch import service
+from node.install import service, units
 from node.runtime import seed_file
 
 SEED, PASSPHRASE = bytes(range(32)), "correct horse é"

@@ -2,8 +2,8 @@
 
 import pytest
 
+from node.access.command_client import CommandClient
 from node.errors import Refused
-from node.operations.node_options import CommandClient
 from node.operations.upgrade import await_turn
 from node.runtime.release import release
 

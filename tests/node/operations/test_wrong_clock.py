@@ -6,8 +6,8 @@ import ssl
 
 import pytest
 
+from node.doctor.link import membership
 from node.errors import Refused
-from node.operations.doctor.link import membership
 from node.runtime.config.cluster import MEMBER_FILE
 from node.runtime.membership.files import keep_roster
 from node.runtime.membership.join_protocol import BackendEntry, Roster

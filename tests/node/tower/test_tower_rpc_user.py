@@ -11,7 +11,7 @@ from town import elapse
 
 from lnsim.peers.foreign.driver import find
 from lnsim.stages.world.loop import run
-from node.operations.doctor import tower as doctor_tower
+from node.doctor import tower as doctor_tower
 from node.runtime.config.tower import TowerBitcoindConfig, TowerConfig
 from node.tower.bitcoind import RPC_CALLS
 

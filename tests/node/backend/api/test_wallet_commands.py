@@ -12,10 +12,10 @@ from lndapi.events import EventFanout
 from lndapi.handlers.transactions import remove_transaction
 from lndapi.node import HandlerContext
 from lndapi.protos.walletkit_pb2 import GetTransactionRequest
+from node.doctor.finding import Severity
+from node.doctor.wallet import under_way
 from node.errors import DoesNotExist, Invalid, Refused
 from node.operations import coins, wallet, wallet_upkeep
-from node.operations.doctor.finding import Severity
-from node.operations.doctor.wallet import under_way
 
 pytestmark = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 

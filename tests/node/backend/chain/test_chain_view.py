@@ -11,9 +11,9 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import ChannelLifecycle
 from node.crypto.hashes import sha256
+from node.doctor import backend as doctor_backend
 from node.errors import Refused
 from node.gossip.graph import ChannelAdded, ChannelRemoved
-from node.operations.doctor import backend as doctor_backend
 from node.runtime.config.model import BitcoindConfig
 
 on_core = pytest.mark.parametrize("ledger", ["core"], indirect=True)

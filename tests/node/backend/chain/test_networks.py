@@ -6,8 +6,8 @@ import struct
 import pytest
 
 from node.backend.store import identity
-from node.operations.render.containers import RPC_PORTS
-from node.operations.render.membership import NETWORKS
+from node.install.render.containers import RPC_PORTS
+from node.install.render.membership import NETWORKS
 from node.runtime.config.loading import load
 from node.runtime.config.model import BackendConfig
 

@@ -8,8 +8,8 @@ from joined_cluster import refusal
 from waiting import until
 
 from node.backend.api.member_alarms import member_alarms
+from node.doctor.link import membership
 from node.errors import ErrorCode
-from node.operations.doctor.link import membership
 from node.runtime.diagnosis.disk import DiskSpace
 from node.runtime.membership.files import read_member
 from node.runtime.membership.join_protocol import MemberPorts

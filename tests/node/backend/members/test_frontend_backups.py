@@ -12,7 +12,7 @@ from node.backend.store.identity import backup_secret
 from node.channel.static_backup import ChannelBackup, StaticBackup, unpack
 from node.crypto.keys import public_key
 from node.errors import ErrorCode, Invalid
-from node.operations.launch import frontend_backups
+from node.install import frontend_backups
 from node.runtime.membership import backups, joining
 from node.runtime.membership.join_protocol import EncryptedBackup
 

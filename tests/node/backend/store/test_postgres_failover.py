@@ -25,8 +25,8 @@ from node.backend.store.lease import connect
 from node.backend.store.postgres_store import prepare
 from node.backend.store.store import COPY, CommitPosition
 from node.backend.store.watermark import Watermark
+from node.doctor.finding import Severity
 from node.errors import FatalError, Refused
-from node.operations.doctor.finding import Severity
 from node.runtime import postgres as connections
 
 LEASE_S = 1.0

@@ -4,7 +4,7 @@ import pytest
 
 from node.backend.members.standby_settings import standby_settings, standby_warnings
 from node.errors import Refused
-from node.operations.render.nftables import bitcoind_ports
+from node.install.render.nftables import bitcoind_ports
 from node.runtime.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig, with_first
 from node.runtime.config.cluster import ClusterConfig
 from node.runtime.config.loading import checked, load_backend

@@ -1,1 +1,0 @@
-"""`lnnode init` and `lnnode join`: from a fresh host to a running member."""
