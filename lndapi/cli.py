@@ -17,12 +17,12 @@ from lndapi.events import EventFanout
 from lndapi.node import HandlerContext
 from lndapi.rest import application
 from lndapi.websockets import WebSocketServer
+from node.config.loading import load
 from node.errors import Refused
 from node.inputs.console import REFUSED, reporting
 from node.inputs.help_page import HelpCommand
 from node.inputs.settings import documented_defaults
 from node.runtime import logs
-from node.runtime.config.loading import load
 from node.runtime.extras import pip_install
 from node.runtime.files import raise_file_limit
 from node.runtime.http.server import HttpServer

@@ -3,8 +3,8 @@
 from pathlib import Path
 from typing import Annotated
 
-from node.runtime.config.model import LogConfig
-from node.runtime.config.section import ConfigSection, about
+from node.config.model import LogConfig
+from node.config.section import ConfigSection, about
 
 
 class Config(ConfigSection, frozen=True):

@@ -17,8 +17,8 @@ from lndapi.errors import GrpcCode, LndError
 from lndapi.node import HandlerContext
 from lndapi.table import CALLS
 from lndapi.unserved import UNSERVED
+from node.config.addresses import join_address, split_address
 from node.errors import Refused
-from node.runtime.addresses import join_address, split_address
 
 MAX_REQUEST_BYTES = 1 << 20
 MAX_METADATA_BYTES = 64 << 10  # a macaroon travels there, in hex

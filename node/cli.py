@@ -18,16 +18,16 @@ from typing import TYPE_CHECKING, Annotated, Any, Protocol, TypeVar
 import typer
 from msgspec.structs import replace
 
+from node.config.cluster import ClusterConfig
+from node.config.default_files import config_of
+from node.config.loading import KINDS, load, load_backend
+from node.config.model import BackendConfig, FrontendConfig, StandaloneConfig
+from node.config.tower import TowerConfig
 from node.errors import Misconfigured, Refused
 from node.inputs.console import REFUSED, reporting
 from node.inputs.help_page import HelpGroup
 from node.inputs.settings import documented_defaults
 from node.runtime import gc_freeze, logs, seed_file
-from node.runtime.config.cluster import ClusterConfig
-from node.runtime.config.default_files import config_of
-from node.runtime.config.loading import KINDS, load, load_backend
-from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
-from node.runtime.config.tower import TowerConfig
 from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.extras import install_line
 from node.runtime.files import cap_by_file_limit, raise_file_limit, share_with_group
@@ -501,8 +501,8 @@ async def _start_admin_listener(
     """The admin listener, where one is wanted, until the stack is closed; `parts` may be added to."""
     stack = AsyncExitStack()
     if address:
+        from node.membership.files import scrape_targets
         from node.runtime.http.admin import admin
-        from node.runtime.membership.files import scrape_targets
         from node.runtime.metrics import registry
 
         def unready_reasons() -> list[str]:

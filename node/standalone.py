@@ -17,17 +17,17 @@ from node.backend.start_checks import start_check
 from node.backend.store.damage import loading
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Store
+from node.config.model import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
 from node.errors import Refused
 from node.frontend.frontend import Frontend
-from node.runtime.config.model import BackendConfig, BitcoindConfig, FrontendConfig, StandaloneConfig
-from node.runtime.config.on_host import StartCheck
+from node.membership.host_checks import StartCheck
+from node.membership.standby import OnWaiting
+from node.membership.start_problem import StartProblem
 from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.extras import pip_install
 from node.runtime.http.client import HttpClient
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
-from node.runtime.standby import OnWaiting
-from node.runtime.start_obstacle import StartProblem
 from node.runtime.zmq_client import ZmqSubscriber
 
 START_TIMEOUT_S = 30.0

@@ -62,7 +62,7 @@ BANS = [
         ("node/runtime/",),
     ),
     Ban(r"\btime\.time\(\)", "a clock that is handed in", ("lnsim",), but=("lnsim/commands/bench/",)),
-    Ban(r"\bos\.(urandom|environ|getenv)\b", "an argument", ("node",), ("node/runtime/",)),
+    Ban(r"\bos\.(urandom|environ|getenv)\b", "an argument", ("node",), ("node/runtime/", "node/config/")),
     Ban(
         r"(?<![\w.])random\.(random|randrange|randint|choice|shuffle|sample)\(",
         "a Random that is handed in",

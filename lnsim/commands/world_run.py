@@ -19,8 +19,8 @@ from lnsim.scenario.model import Scenario
 from lnsim.stages.world.loop import SimulationStuck, VirtualLoop, patience, run
 from lnsim.stages.world.memo import memoizing
 from lnsim.stages.world.stage import WorldStage
+from node.config.model import LogConfig
 from node.runtime import logs
-from node.runtime.config.model import LogConfig
 
 # Allowed after the scenario's end: a force close takes hundreds of blocks, each with time to act on it.
 MAX_SETTLING_S = 4 * 3_600.0

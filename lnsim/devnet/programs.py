@@ -33,11 +33,11 @@ from node import cli, standalone
 from node.backend.api.server import ApiServer
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import Statements
+from node.config.loading import load
+from node.config.model import StandaloneConfig
 from node.errors import FatalError, Refused
 from node.inputs.console import reporting
 from node.runtime import logs
-from node.runtime.config.loading import load
-from node.runtime.config.model import StandaloneConfig
 from node.runtime.http.client import HttpClient
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import SystemRuntime

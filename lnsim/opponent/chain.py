@@ -23,7 +23,7 @@ from node.bitcoin.addresses import address_of
 from node.bitcoin.block import ChainTransaction, parse_block, parse_transaction
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import TxOut
-from node.runtime.config.model import BackendConfig
+from node.config.model import BackendConfig
 
 MATURE_BLOCKS = 101
 RPC_LATENCY_S = 0.002

@@ -14,10 +14,10 @@ from node.channel.model import SAT, Channel
 from node.channel.opening import open_incoming, open_outgoing
 from node.channel.parameters import ChannelAcceptanceLimits, LocalParams, OpenContext, OpenRequest, negotiated
 from node.channel.step import step
+from node.config.features import FeaturesConfig
 from node.crypto.derivation import channel_keys
 from node.crypto.keys import public_key
 from node.peer.handshake import HandshakeInitiator
-from node.runtime.config.features import FeaturesConfig
 from node.runtime.runtime import Runtime
 from node.wire import bolt1, bolt2
 from node.wire.codec import decode, encode

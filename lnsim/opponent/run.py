@@ -47,11 +47,11 @@ from node.channel import events as ev
 from node.channel.interactive.model import Contribution
 from node.channel.model import SAT
 from node.channel.opening import output_script
+from node.config.model import BackendConfig, BitcoindConfig, ChannelConfig, FeeConfig, LogConfig
+from node.config.wallet import WalletConfig
 from node.crypto import sphinx
 from node.crypto.hashes import sha256
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig, FeeConfig, LogConfig
-from node.runtime.config.wallet import WalletConfig
 from node.schema.closing import StressCosts
 from node.wire.bolt4 import HopPayload
 from node.wire.codec import encode_tlvs

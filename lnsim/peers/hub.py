@@ -17,7 +17,7 @@ from lnsim.process.clock import SharedClock
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import MODULES, Supervisor, command
 from lnsim.scenario.clusters import BACKENDS
-from node.runtime.addresses import join_address
+from node.config.addresses import join_address
 from node.runtime.tls.certificates import IssuedCertificate, MemberRole, issue, new_authority, revocations
 
 # Certificates for a cluster whose link is TLS, from a CA for one run.

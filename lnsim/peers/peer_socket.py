@@ -3,10 +3,10 @@
 import asyncio
 import secrets
 
+from node.config.addresses import split_address
 from node.crypto.keys import public_key
 from node.peer.connection import NoiseConnection
 from node.peer.handshake import HandshakeInitiator
-from node.runtime.addresses import split_address
 from node.wire import bolt1
 from node.wire.codec import Message, encode
 

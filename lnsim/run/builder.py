@@ -20,7 +20,7 @@ from lnsim.scenario.network import edges
 from lnsim.scenario.policies import ChannelEnd, ends
 from lnsim.scenario.stage import PeerGroup, Stage, chain_of, onion_of
 from lnsim.scenario.workloads import BACKEND, HUB
-from node.runtime.config.model import ChannelConfig
+from node.config.model import ChannelConfig
 from node.schema.api import AsyncApi
 from node.schema.graph import GraphChannel
 

@@ -44,8 +44,8 @@ from node.bitcoin.fees import opener_cost_sat
 from node.bitcoin.formats import ANCHORS, STATIC_REMOTEKEY
 from node.channel.feerates import ANCHOR_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.config.model import BackendConfig, ChannelConfig, FeeConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig, ChannelConfig, FeeConfig
 from node.runtime.diagnosis.clock import MAX_STEP_S
 from tor.config import HealthCheckConfig, OnionServiceConfig
 

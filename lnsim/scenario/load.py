@@ -18,12 +18,12 @@ from lnsim.scenario.network import whole
 from lnsim.scenario.running import beside
 from lnsim.scenario.values import example, expand
 from lnsim.scenario.workloads import Script, Workload
+from node.config.model import BackendConfig
 from node.errors import Invalid, Refused
 from node.inputs.files import MAX_TEXT_BYTES, read_text
 from node.inputs.text import printable, printable_lines
 from node.inputs.yaml_fields import resolve
 from node.inputs.yaml_files import parse_mapping, parse_yaml
-from node.runtime.config.model import BackendConfig
 from tor.config import HealthCheckConfig, OnionServiceConfig
 
 MAX_FILE_BYTES = MAX_TEXT_BYTES

@@ -65,10 +65,8 @@ class ClusterSpec(ScenarioSection, frozen=True, kw_only=True):
     frontends: Annotated[int, Meta(ge=0, le=MAX_FRONTENDS)] = 2  # 0: a standalone node, all in one process
     standby: bool = False  # a second backend, which shares a database with the first and waits for its lease
     max_connections: Positive = 20_000  # of one frontend
-    backend: dict[str, Any] = {}  # node.runtime.config.model.BackendConfig, by field
-    channels: dict[
-        str, int
-    ] = {}  # node.runtime.config.model.ChannelConfig, by field; simulated peers have it too
+    backend: dict[str, Any] = {}  # node.config.model.BackendConfig, by field
+    channels: dict[str, int] = {}  # node.config.model.ChannelConfig, by field; simulated peers have it too
     tor: TorSpec | None = None
     wallet: WalletSpec | None = None  # None: a large UTXO for each channel that it funds, and four more
     # builtin or bitcoind. None: builtin, unless the scenario has a `wallet_fault`. Simulated peers have bitcoind's.
@@ -99,11 +97,9 @@ class PeersSpec(ScenarioSection, frozen=True, kw_only=True):
     ping_interval_s: Annotated[float, Meta(gt=0)] = 20.0  # of light peers
     listens: bool = False  # light peers: asks for gossip from now on (gossip_timestamp_filter)
     connect_per_s: Annotated[float, Meta(gt=0)] = 500.0  # light peers: how fast they come in at the start
-    # node.runtime.config.model.ChannelConfig, by field: where these peers differ from topology.cluster.channels
+    # node.config.model.ChannelConfig, by field: where these peers differ from topology.cluster.channels
     channel_config: dict[str, int] = {}
-    fees: dict[
-        str, int
-    ] = {}  # node.runtime.config.model.FeeConfig, by field: their forwarding fees and CLTV delta
+    fees: dict[str, int] = {}  # node.config.model.FeeConfig, by field: their forwarding fees and CLTV delta
     # added to all that each sends or receives
     latency_s: Annotated[float, Meta(ge=0, le=MAX_LATENCY_S)] = 0.0
 

@@ -15,10 +15,10 @@ from lnsim.spec_peer.opening import Opening
 from lnsim.spec_peer.peer import SpecPeer
 from lnsim.spec_peer.plan import PeerPlan
 from lnsim.spec_peer.updates import EXPIRY_BLOCKS, MAX_BURST
+from node.config.features import FeaturesConfig
+from node.config.model import BackendConfig, BitcoindConfig, ChannelConfig
+from node.config.wallet import WalletConfig
 from node.crypto.hashes import sha256
-from node.runtime.config.features import FeaturesConfig
-from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig
-from node.runtime.config.wallet import WalletConfig
 from node.schema.channels import ChannelInfo
 from node.schema.routes import RouteHop
 

@@ -30,9 +30,9 @@ from lnsim.stages.world.cluster import WorldCluster, WorldEnvironment
 from lnsim.stages.world.loop import SimulationStuck, patience, run
 from lnsim.stages.world.memo import memoizing
 from lnsim.stages.world.world import World
+from node.config.model import LogConfig
 from node.crypto.derivation import channel_keys
 from node.runtime import logs
-from node.runtime.config.model import LogConfig
 from node.wire.features import Feature, Features
 from node.wire.ids import NodeId
 

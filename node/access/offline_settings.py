@@ -15,15 +15,11 @@ from node.backend.store.offline import offline_meta
 from node.backend.store.store import COPY
 from node.backend.store.watermark import Watermark
 from node.channel.static_backup import pack, unpack
-from node.errors import Invalid, MalformedMessage, Refused
-from node.runtime import logs, seed_file
-from node.runtime.addresses import is_loopback
-from node.runtime.config import changes, scope
-from node.runtime.config.installation import file_of, is_created_here
-from node.runtime.config.model import BackendConfig, LogConfig
-from node.runtime.config.on_host import HostChecks, StartCheck, backend_name
-from node.runtime.config.scope import Values
-from node.runtime.config.stored import (
+from node.config import changes, scope
+from node.config.addresses import is_loopback
+from node.config.model import BackendConfig, LogConfig
+from node.config.scope import Values
+from node.config.stored import (
     BY_COMMAND,
     BY_ROLLBACK,
     RECORD,
@@ -35,7 +31,11 @@ from node.runtime.config.stored import (
     SettingsRecord,
     StandbyReport,
 )
-from node.runtime.config.unusual import warnings_for
+from node.config.unusual_values import warnings_for
+from node.errors import Invalid, MalformedMessage, Refused
+from node.membership.host_checks import HostChecks, StartCheck, backend_name
+from node.membership.installation import file_of, is_created_here
+from node.runtime import logs, seed_file
 from node.runtime.directory_owner import as_owner
 from node.runtime.http.api_client import api_of, backend_at
 from node.runtime.runtime import SystemRuntime

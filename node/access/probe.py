@@ -3,10 +3,10 @@
 import http.client
 from contextlib import closing
 
+from node.config.addresses import join_address, split_address
 from node.errors import Refused
 from node.rpc.blocking import connection_to
 from node.rpc.protocol import ApiAccess, ApiEndpoint
-from node.runtime.addresses import join_address, split_address
 
 TIMEOUT_S = 3.0
 MAX_ANSWER_BYTES = 65_536

@@ -8,12 +8,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from node.access.command_client import CommandClient
+from node.config.addresses import split_address
+from node.config.default_files import find_node_configs
+from node.config.loading import kind_of_file, load
+from node.config.model import BackendConfig, StandaloneConfig
+from node.config.scope import Values
 from node.errors import Refused
-from node.runtime.addresses import split_address
-from node.runtime.config.default_files import find_node_configs
-from node.runtime.config.loading import kind_of_file, load
-from node.runtime.config.model import BackendConfig, StandaloneConfig
-from node.runtime.config.scope import Values
 from node.runtime.directory_owner import operator_name
 from node.runtime.socket_files import is_listened_on
 from node.schema.status import ChangedSettings, StoredSettings

@@ -27,12 +27,12 @@ from node.backend.store.journal import MAX_UNREACHABLE_S
 from node.backend.store.store import COPY, Store
 from node.backend.store.tables import LIVE_CHANNELS
 from node.backend.store.watermark import WARNING, Watermark
+from node.config.model import BackendConfig
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.errors import FatalError, Misconfigured, Refused
 from node.link.messages import SessionSettings
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig
 from node.runtime.diagnosis.clock import BLOCK_TIME_ERROR_S
 from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.http.https_port import HttpsServer

@@ -2,8 +2,8 @@
 
 from collections.abc import Collection
 
+from node.config.features import FeaturesConfig
 from node.link.messages import INTERACTIVE_TX
-from node.runtime.config.features import FeaturesConfig
 from node.wire.features import Feature, Features
 
 FEATURES = Features.of(

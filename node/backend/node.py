@@ -63,6 +63,8 @@ from node.backend.towers.dialler import TowerDialler
 from node.backend.towers.towers import TowerClient
 from node.backend.waits.monitor import WaitMonitor
 from node.channel.parameters import ChannelAcceptanceLimits
+from node.config.model import BackendConfig
+from node.config.peers import parse_peers
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.crypto.signmessage import sign_node_message, sign_raw_message
@@ -70,8 +72,6 @@ from node.errors import FatalError
 from node.gossip.graph import NetworkGraph
 from node.pathfinding.topology import RoutingGraph
 from node.payment.usable_paths import with_usable_paths
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.peers import parse_peers
 from node.runtime.diagnosis.clock import BLOCK_TIME_ERROR_S
 from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.handshakes import HandshakeWorker

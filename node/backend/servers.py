@@ -12,16 +12,16 @@ from node.backend.api.standby_api import StandbyApi
 from node.backend.api.web_page import WebPage
 from node.backend.backend import Backend
 from node.backend.wait_table import WaitKind
+from node.config.model import BackendConfig
 from node.errors import Refused
 from node.inputs.addresses import check_address
+from node.membership.host_checks import own_api
+from node.membership.standby import CurrentLeader
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.on_host import own_api
 from node.runtime.diagnosis.alarm import readiness
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import Runtime
 from node.runtime.socket_files import is_listened_on
-from node.runtime.standby import CurrentLeader
 
 START_ALARM_S = WaitKind.BITCOIND_START.row.alarm.s
 

@@ -12,14 +12,10 @@ from node.backend.store import identity
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store, StoreUnavailable
 from node.backend.store.tables import META
-from node.errors import Invalid, Misconfigured, Refused
-from node.runtime import logs
-from node.runtime.config import changes, scope
-from node.runtime.config.installation import file_of, is_created_here
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.on_host import TRIAL_TIMEOUT_S, HostChecks, StartCheck, backend_name, own_api
-from node.runtime.config.scope import ALIKE_ON_HOSTS, DEFAULTS, LIVE, Values
-from node.runtime.config.stored import (
+from node.config import changes, scope
+from node.config.model import BackendConfig
+from node.config.scope import ALIKE_ON_HOSTS, DEFAULTS, LIVE, Values
+from node.config.stored import (
     BACKUP_KEYS,
     BY_COMMAND,
     NEEDS_HOST,
@@ -33,6 +29,10 @@ from node.runtime.config.stored import (
     SettingsRecord,
     StandbyReport,
 )
+from node.errors import Invalid, Misconfigured, Refused
+from node.membership.host_checks import TRIAL_TIMEOUT_S, HostChecks, StartCheck, backend_name, own_api
+from node.membership.installation import file_of, is_created_here
+from node.runtime import logs
 from node.runtime.diagnosis.alarm import Alarm, Subject
 from node.runtime.runtime import Runtime
 

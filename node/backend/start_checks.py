@@ -5,10 +5,10 @@ from functools import partial
 
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.chain_start import bitcoind_problems
+from node.config.model import BackendConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.on_host import StartCheck
-from node.runtime.start_obstacle import StartProblem
+from node.membership.host_checks import StartCheck
+from node.membership.start_problem import StartProblem
 
 
 def start_check(client: ChainClient) -> StartCheck:

@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable, Iterator
 
+from node.config.model import BackendConfig, FrontendConfig
+from node.config.tower import TowerConfig
 from node.doctor.database import database_alarms
 from node.doctor.finding import Finding, Severity, good, of_alarm
 from node.inputs.text import printable
-from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.config.tower import TowerConfig
 from node.runtime.diagnosis.alarm import Alarm, Subject, diagnose
 from node.runtime.diagnosis.database import CANNOT_COMMIT
 from node.runtime.diagnosis.disk import DISK_FAULTS, disk_alarms, read_disks

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from typing import TYPE_CHECKING
 
+from node.config.model import BackendConfig
+from node.config.scope import named_in
 from node.doctor import alarms as doctor_alarms
 from node.doctor.finding import Finding, Severity, bad, good, warn
 from node.errors import ErrorCode, Refused
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.scope import named_in
 from node.runtime.diagnosis.database import CANNOT_COMMIT
 from node.runtime.release import release
 from node.schema.status import AlarmInfo

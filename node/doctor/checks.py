@@ -14,6 +14,11 @@ from typing import assert_never
 from msgspec import Struct
 
 from node.access.probe import is_alive
+from node.config.addresses import split_address
+from node.config.loading import KINDS, kind_of_file, load
+from node.config.model import BackendConfig, FrontendConfig, StandaloneConfig, TlsConfig, managed_tls
+from node.config.section import ConfigSection
+from node.config.tower import TowerConfig
 from node.doctor import alarms as doctor_alarms
 from node.doctor import backend as doctor_backend
 from node.doctor import database as doctor_database
@@ -22,11 +27,6 @@ from node.doctor import tor as doctor_tor
 from node.doctor.finding import Finding, Severity, bad, good, warn, without_consequences
 from node.errors import Refused
 from node.runtime import seed_file
-from node.runtime.addresses import split_address
-from node.runtime.config.loading import KINDS, kind_of_file, load
-from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig, TlsConfig, managed_tls
-from node.runtime.config.section import ConfigSection
-from node.runtime.config.tower import TowerConfig
 from node.runtime.files import raise_file_limit
 from node.runtime.periodic_thread import since_boot_s
 from node.runtime.release import release

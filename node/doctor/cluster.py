@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Iterator, Sequence
 
 from node.access.probe import ProbeFailed
+from node.config.addresses import join_address, kind_of
 from node.doctor import handshake as doctor_handshake
 from node.doctor import self_check
 from node.doctor.checks import MIN_DAYS
 from node.doctor.finding import Finding, Severity, bad, good, warn
 from node.inputs.text import printable
-from node.runtime.addresses import join_address, kind_of
 from node.runtime.socks import loopback_hint
 from node.schema.cluster import MemberInfo, MembershipInfo
 from node.schema.status import NodeInfo

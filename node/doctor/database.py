@@ -7,9 +7,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from node.config.model import BackendConfig
 from node.doctor.finding import Finding, Severity, bad, good, of_alarm, warn
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 from node.runtime.diagnosis.alarm import Alarm
 from node.runtime.diagnosis.database import DatabaseDamaged, DatabaseUnavailable, database_unavailable
 from node.runtime.extras import pip_install

@@ -7,9 +7,9 @@ from node.backend.chain.bitcoind.chain_client import ChainState
 from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.store.identity import CHAIN_HASHES
+from node.config.model import BackendConfig
 from node.doctor.finding import Finding, bad, good, warn
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 from node.runtime.http.client import HttpClient
 from node.standalone import credentials
 

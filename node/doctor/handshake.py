@@ -3,11 +3,11 @@
 import asyncio
 import secrets
 
+from node.config.addresses import split_address
 from node.errors import MalformedMessage, Refused
 from node.peer.connection import NoiseConnection
 from node.peer.handshake import HandshakeInitiator
 from node.runtime import socks
-from node.runtime.addresses import split_address
 from node.wire import bolt1
 from node.wire.codec import decode, encode
 

@@ -5,12 +5,12 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import cast
 
+from node.config.addresses import split_address
+from node.config.model import FrontendConfig
 from node.doctor.finding import Finding, bad, good, warn
 from node.errors import ErrorCode, Refused
+from node.membership import joining
 from node.rpc.clocks import is_about_dates
-from node.runtime.addresses import split_address
-from node.runtime.config.model import FrontendConfig
-from node.runtime.membership import joining
 from node.runtime.runtime import SystemRuntime
 from node.runtime.tls import mutual as tls
 from node.runtime.tls.certificates import MemberRole

@@ -9,6 +9,7 @@ import msgspec
 from msgspec import Struct
 
 from node.access.probe import ProbeFailed, get, printable
+from node.config.model import BackendConfig, FrontendConfig
 from node.doctor import alarms as doctor_alarms
 from node.doctor import backend as doctor_backend
 from node.doctor import checks as doctor
@@ -17,8 +18,7 @@ from node.doctor import link as doctor_link
 from node.doctor import tor as doctor_tor
 from node.doctor.finding import Finding, Severity, bad
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.membership import joining
+from node.membership import joining
 from node.runtime.release import release
 from node.runtime.tls.certificates import MemberRole
 

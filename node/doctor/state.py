@@ -8,9 +8,9 @@ from node.backend.store import identity, migrations
 from node.backend.store.engine import check_engine, check_marks, engine_of
 from node.backend.store.store import CommitPosition
 from node.backend.store.watermark import Watermark
+from node.config.model import BackendConfig
 from node.doctor.finding import Finding, bad, good
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 from node.wire.ids import NodeId
 
 RECOVERY = "see docs/operate/backup-recovery.md"

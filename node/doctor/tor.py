@@ -4,9 +4,9 @@ import asyncio
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
+from node.config.addresses import split_address
+from node.config.tor import TorConfig
 from node.doctor.finding import Finding, bad, good, warn
-from node.runtime.addresses import split_address
-from node.runtime.config.tor import TorConfig
 
 GREETING = b"\x05\x02\x00\x02"  # SOCKS5, without authentication or with a name and a password
 TIMEOUT_S = 3.0

@@ -3,9 +3,9 @@
 from collections.abc import AsyncIterator
 
 from node.backend.store.identity import CHAIN_HASHES
+from node.config.tower import TowerConfig
 from node.doctor.finding import Finding, bad, good, warn
 from node.errors import Refused
-from node.runtime.config.tower import TowerConfig
 from node.tower.bitcoind import RPC_CALLS, bitcoind_client, may_call_more
 
 

@@ -9,11 +9,11 @@ from node.backend.chain.bitcoind.bitcoind_wallet import wallet_of
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.wallet import choice
 from node.backend.store.sqlite_store import DATABASE
+from node.config.model import BackendConfig
 from node.doctor.database import contents
 from node.doctor.finding import Finding, bad, good, warn
 from node.doctor.wallet_progress import migration_text, rescan_text
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 from node.runtime.http.api_client import api_of, backend_at
 from node.schema.wallet import WalletStatusInfo
 

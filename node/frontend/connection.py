@@ -8,6 +8,7 @@ import asyncio
 from enum import Enum
 from typing import cast
 
+from node.config.addresses import join_address
 from node.errors import MalformedMessage, PeerFault
 from node.frontend.frontend_parts import ConnectionContext
 from node.frontend.graceful_close import close_gracefully
@@ -22,7 +23,6 @@ from node.peer.routing import ONION_MESSAGE, MessageDestination, is_custom, is_l
 from node.peer.session import PeerSession
 from node.peer.transport import NoiseTransport
 from node.runtime import logs
-from node.runtime.addresses import join_address
 from node.runtime.token_bucket import TokenBucket
 from node.wire.addresses import public_descriptor
 from node.wire.bolt1 import Init, PeerStorage

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 from collections.abc import Iterable
 
+from node.config.model import FrontendConfig
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.frontend.admission import UNLIMITED, ConnectionLimiter, GossipReplyLimiter, IpNetworks
@@ -42,14 +43,13 @@ from node.link.messages import (
     StartGossipSync,
     Welcome,
 )
+from node.membership.files import ports_of
+from node.membership.join_protocol import Roster
+from node.membership.joining import links_of
+from node.membership.sync import MemberSync
 from node.peer.session import SessionParams
 from node.runtime import logs, node_key
-from node.runtime.config.model import FrontendConfig
 from node.runtime.diagnosis.host import HostMonitor
-from node.runtime.membership.files import ports_of
-from node.runtime.membership.join_protocol import Roster
-from node.runtime.membership.joining import links_of
-from node.runtime.membership.sync import MemberSync
 from node.runtime.runtime import BoundListener, Runtime
 from node.runtime.tls import mutual as tls
 from node.runtime.tls.certificates import MemberRole

@@ -2,8 +2,8 @@
 
 from collections import Counter
 
+from node.config.limits import LimitsConfig
 from node.link.messages import LimitShares
-from node.runtime.config.limits import LimitsConfig
 from node.runtime.onion_budget import OnionMessageBudget
 
 MAX_AHEAD_BYTES = 32 * 1024  # with more unsent bytes, to the backend or a peer, messages are dropped

@@ -3,12 +3,12 @@
 import asyncio
 from collections.abc import Iterable
 
+from node.config.addresses import is_loopback, kind_of
+from node.config.model import FrontendConfig
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.frontend.connection import PeerConnection
 from node.link.messages import OWN_PROXY, PROXIES, DialPolicy
-from node.runtime.addresses import is_loopback, kind_of
-from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import ProtocolFactory, Runtime
 from node.runtime.socks import SocksProxy
 

@@ -3,13 +3,13 @@
 import asyncio
 from typing import Any, cast
 
+from node.config.addresses import join_address
 from node.errors import MalformedMessage
 from node.frontend.admission import IpNetworks
 from node.frontend.connection import PeerConnection
 from node.frontend.frontend_parts import ConnectionContext
 from node.peer.proxy import ProxyHeaderParser
 from node.runtime import logs
-from node.runtime.addresses import join_address
 
 HEADER_TIMEOUT_S = 5.0  # a balancer sends it with the connection
 

@@ -7,14 +7,14 @@ from functools import partial
 
 import msgspec
 
+from node.config.balancer import BalancerConfig
 from node.errors import Refused
 from node.install.haproxy import HaproxyController
 from node.install.render.membership import DeployedMember
+from node.membership import join_protocol
+from node.membership.join_protocol import MemberPorts, Roster
+from node.membership.sync import MemberSync
 from node.runtime import logs
-from node.runtime.config.balancer import BalancerConfig
-from node.runtime.membership import join_protocol
-from node.runtime.membership.join_protocol import MemberPorts, Roster
-from node.runtime.membership.sync import MemberSync
 from node.runtime.runtime import SystemRuntime
 from node.runtime.watchdog import feed_watchdog
 

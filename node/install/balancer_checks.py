@@ -3,14 +3,14 @@
 from collections.abc import Iterator
 from pathlib import Path
 
+from node.config.balancer import BalancerConfig
+from node.config.loading import load
 from node.doctor.finding import Finding, bad, good
 from node.doctor.link import membership
 from node.errors import Refused
 from node.install.balancer import frontends_in
 from node.install.haproxy import HaproxyController
-from node.runtime.config.balancer import BalancerConfig
-from node.runtime.config.loading import load
-from node.runtime.membership import joining
+from node.membership import joining
 
 RESTART = "see `journalctl -u lnnode-balancer -u haproxy`, and restart them"
 

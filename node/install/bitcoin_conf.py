@@ -8,7 +8,7 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from node.runtime.addresses import join_address
+from node.config.addresses import join_address
 
 Options = Mapping[str, str]
 

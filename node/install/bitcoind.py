@@ -18,13 +18,13 @@ from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, CredentialsRefused
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
+from node.config.addresses import join_address
+from node.config.bitcoind import BitcoindFallbackConfig
+from node.config.model import BitcoindConfig, LogConfig
 from node.errors import Refused
 from node.install.bitcoin_conf import CHAINS, BitcoindCandidate
 from node.install.host import InstallHost, run
 from node.install.service import say
-from node.runtime.addresses import join_address
-from node.runtime.config.bitcoind import BitcoindFallbackConfig
-from node.runtime.config.model import BitcoindConfig, LogConfig
 from node.runtime.http.client import HttpClient
 from node.runtime.logs import for_a_while
 from node.standalone import credentials

@@ -10,19 +10,19 @@ from typing import Any
 
 from msgspec import Struct
 
+from node.config.balancer import BalancerConfig
+from node.config.loading import load
+from node.config.model import BackendConfig, FrontendConfig
+from node.config.section import ConfigSection
+from node.config.tower import TowerConfig
 from node.errors import ErrorCode, Refused
 from node.install import seed
 from node.install.host import InstallHost, bindable
 from node.install.ports import PEER
 from node.install.service import ServiceInstaller, say
-from node.runtime.config.balancer import BalancerConfig
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.config.section import ConfigSection
-from node.runtime.config.tower import TowerConfig
-from node.runtime.membership import backups, joining
-from node.runtime.membership.files import read_member
-from node.runtime.membership.join_protocol import JoinToken, MemberPorts
+from node.membership import backups, joining
+from node.membership.files import read_member
+from node.membership.join_protocol import JoinToken, MemberPorts
 
 CLUSTER = "cluster"  # below a member's state directory
 TOKEN_HASH = "joined-with"  # noqa: S105 - a file's name

@@ -7,19 +7,19 @@ from pathlib import Path
 
 import msgspec
 
+from node.config.balancer import BalancerConfig
+from node.config.loading import load
+from node.config.model import BackendConfig, FrontendConfig
+from node.config.tower import TowerConfig
 from node.errors import Refused
 from node.install import balancer, units
 from node.install.checked_file import read_text, replace_checked
 from node.install.host import InstallHost, program_path, run
 from node.install.render.nftables import followed
 from node.install.service import SYSTEMD_RUNS, UNIT_DIRECTORY, say
+from node.membership import files
+from node.membership.join_protocol import AllowedPort, MemberPorts
 from node.runtime import logs
-from node.runtime.config.balancer import BalancerConfig
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.config.tower import TowerConfig
-from node.runtime.membership import files
-from node.runtime.membership.join_protocol import AllowedPort, MemberPorts
 from node.runtime.private_files import Stamp, stamps
 
 TABLE = ("table", "inet", "lnnode")

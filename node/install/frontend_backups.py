@@ -11,7 +11,7 @@ from node.errors import Invalid, MalformedMessage
 from node.inputs.text import printable
 from node.install.enrolment import CLUSTER, frontends_of
 from node.install.host import InstallHost
-from node.runtime.membership import backups
+from node.membership import backups
 from node.wire.ids import ChannelId
 
 

@@ -14,13 +14,13 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+from node.config.balancer import BalancerConfig
 from node.errors import Refused
 from node.install.checked_file import read_text, replace_checked
 from node.install.host import program_path, run
 from node.install.render.haproxy import CHECK_OPTIONS, server
 from node.install.render.membership import DeployedMember, host_of, port_of
 from node.install.templating import filled
-from node.runtime.config.balancer import BalancerConfig
 
 POOL = "frontends"  # the `backend` section
 ANSWER_S = 5.0

@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
+from node.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY
 from node.errors import Refused
-from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY
 
 SYSTEM_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 COMMAND_S = 300  # stopping a frontend takes its drain

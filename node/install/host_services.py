@@ -8,14 +8,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 from node.access.probe import is_alive
+from node.config.loading import load
+from node.config.model import BackendConfig, FrontendConfig
 from node.doctor import self_check
 from node.errors import Refused
 from node.install import units
 from node.install.host import run
 from node.install.service import SYSTEMD_RUNS, not_ready
 from node.rpc.errors import Unauthorized
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.release import installed_s
 from node.runtime.runtime import SystemRuntime
 

@@ -16,18 +16,18 @@ from msgspec import Struct
 from node.access.command_client import CommandClient
 from node.access.settings_access import SettingsAccess
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
+from node.config.addresses import join_address
+from node.config.bitcoind import normal_url
+from node.config.loading import checked, load
+from node.config.model import BackendConfig, BitcoindConfig
+from node.config.scope import Values
 from node.doctor import database as doctor_database
 from node.errors import Refused
 from node.install import bitcoin_conf, bitcoind, join, own_frontends, seed, words
 from node.install.host import InstallHost, any_address, bindable, is_public, own_addresses
 from node.install.ports import ADMIN, JOIN, LINK, PortAllocator
 from node.install.service import ServiceInstaller, examined, not_ready, say, tell_how_to_start
-from node.runtime.addresses import join_address
-from node.runtime.config.bitcoind import normal_url
-from node.runtime.config.installation import note_new_seed
-from node.runtime.config.loading import checked, load
-from node.runtime.config.model import BackendConfig, BitcoindConfig
-from node.runtime.config.scope import Values
+from node.membership.installation import note_new_seed
 from node.runtime.http.api_client import BackendUnreachable, api_of, backend_at
 
 

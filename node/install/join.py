@@ -6,6 +6,11 @@ import itertools
 import shutil
 from contextlib import ExitStack
 
+from node.config.addresses import join_address
+from node.config.bitcoind import with_first
+from node.config.loading import load
+from node.config.model import BackendConfig, FrontendConfig
+from node.config.scope import of_host
 from node.doctor import self_check
 from node.doctor.link import unreachable
 from node.errors import ErrorCode, Refused
@@ -24,15 +29,10 @@ from node.install.join_balancer import balance, enrol_balancer
 from node.install.join_tower import enrol_tower, watch
 from node.install.ports import ADMIN, JOIN, LINK, PROXY, PortAllocator
 from node.install.service import ServiceInstaller, examined, not_ready, say, tell_how_to_start
-from node.runtime.addresses import join_address
-from node.runtime.config.bitcoind import with_first
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.config.scope import of_host
+from node.membership import joining
+from node.membership.files import required_roster
+from node.membership.join_protocol import JoinToken, MemberPorts, parse_token
 from node.runtime.extras import pip_install
-from node.runtime.membership import joining
-from node.runtime.membership.files import required_roster
-from node.runtime.membership.join_protocol import JoinToken, MemberPorts, parse_token
 
 __all__ = ["CLUSTER", "JoinOptions", "enrol_frontend", "frontends_of", "host_name", "join", "serve"]
 

@@ -6,6 +6,9 @@ import resource
 from contextlib import closing
 from pathlib import Path
 
+from node.config.addresses import join_address
+from node.config.balancer import BalancerConfig
+from node.config.loading import load
 from node.errors import Refused
 from node.install import balancer
 from node.install.checked_file import read_text
@@ -15,11 +18,8 @@ from node.install.host import InstallHost, bind_error, program_path, run
 from node.install.ports import PEER
 from node.install.render.haproxy import MAX_CONNECTIONS, METRICS_PORT
 from node.install.service import ServiceInstaller, say
-from node.runtime.addresses import join_address
-from node.runtime.config.balancer import BalancerConfig
-from node.runtime.config.loading import load
-from node.runtime.membership.files import required_roster
-from node.runtime.membership.join_protocol import JoinToken, MemberPorts
+from node.membership.files import required_roster
+from node.membership.join_protocol import JoinToken, MemberPorts
 
 SYSTEM_CONFIG = Path("/etc/haproxy/haproxy.cfg")
 SYSTEM_SOCKET = Path("/run/lnnode-haproxy.sock")

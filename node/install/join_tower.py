@@ -2,14 +2,14 @@
 
 from contextlib import ExitStack
 
+from node.config.loading import checked, load
+from node.config.tower import TowerConfig
 from node.errors import Refused
 from node.install.enrolment import JoinOptions, enrol, has_used, host_name
 from node.install.host import InstallHost, bindable
 from node.install.ports import ADMIN, PortAllocator
 from node.install.service import ServiceInstaller, examined, not_ready, say
-from node.runtime.config.loading import checked, load
-from node.runtime.config.tower import TowerConfig
-from node.runtime.membership.join_protocol import JoinToken, MemberPorts
+from node.membership.join_protocol import JoinToken, MemberPorts
 from node.wire.wtwire import DEFAULT_PORT
 
 MAX_HOST_NAME = 58

@@ -6,13 +6,13 @@ import time
 from msgspec.structs import replace
 
 from node.access.probe import is_alive
+from node.config.loading import load
+from node.config.model import FrontendConfig
 from node.install import join
 from node.install.host import InstallHost, is_public
 from node.install.service import POLL_S, ServiceInstaller, say
-from node.runtime.config.loading import load
-from node.runtime.config.model import FrontendConfig
-from node.runtime.membership.files import read_roster
-from node.runtime.membership.join_protocol import parse_token
+from node.membership.files import read_roster
+from node.membership.join_protocol import parse_token
 from node.schema.api import BlockingApi
 from node.schema.cluster import MembershipInfo
 

@@ -3,12 +3,12 @@
 import errno
 from contextlib import suppress
 
+from node.config.addresses import split_address
+from node.config.loading import load
+from node.config.model import BackendConfig, FrontendConfig
+from node.config.tower import TowerConfig
 from node.errors import Refused
 from node.install.host import InstallHost, bind_error
-from node.runtime.addresses import split_address
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.config.tower import TowerConfig
 
 PEER, LINK, JOIN, PROXY, ADMIN = 9735, 9736, 9737, 9738, 9740
 MAX_TRIED = 100

@@ -9,6 +9,7 @@ import typer
 from node.backend.chain.wallet.choice import EARLIEST_HEIGHTS, kind_of
 from node.backend.store import identity, watermark
 from node.backend.store.sqlite_store import DATABASE
+from node.config.model import BackendConfig
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.doctor import database as doctor_database
@@ -16,7 +17,6 @@ from node.errors import Refused
 from node.install import words
 from node.install.service import ServiceInstaller, say
 from node.runtime import seed_file
-from node.runtime.config.model import BackendConfig
 from node.wire.ids import NodeId
 
 FILE = identity.SEED_FILE

@@ -5,12 +5,12 @@ import pwd
 import secrets
 from pathlib import Path
 
+from node.config.default_files import find_node_configs
+from node.config.loading import load_backend
 from node.errors import Refused
 from node.install import service, units
 from node.install.host import InstallHost, run
 from node.runtime import seed_file
-from node.runtime.config.default_files import find_node_configs
-from node.runtime.config.loading import load_backend
 from node.runtime.private_files import write_private
 from node.runtime.seed_file import CREDENTIAL, EncryptedSeed, Method
 

@@ -18,7 +18,7 @@ from node.errors import FatalError, Refused
 from node.install import units
 from node.install.host import InstallHost, run
 from node.install.units import SystemdUnit
-from node.runtime.config.installation import new_id
+from node.membership.installation import new_id
 from node.runtime.runtime import SystemRuntime
 
 UNIT_DIRECTORY = Path("/etc/systemd/system")

@@ -6,10 +6,10 @@ from typing import Annotated
 
 import typer
 
+from node.config.default_files import find_node_configs
+from node.config.loading import load_backend
+from node.config.model import BackendConfig
 from node.errors import Refused
-from node.runtime.config.default_files import find_node_configs
-from node.runtime.config.loading import load_backend
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import SystemRuntime
 
 SQLITE = "sqlite"

@@ -7,13 +7,13 @@ from typing import Annotated
 
 import typer
 
+from node.config.addresses import split_address
+from node.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY, find_configs
+from node.config.loading import KINDS
+from node.config.model import BackendConfig, StandaloneConfig
+from node.config.section import ConfigSection
 from node.doctor.finding import Finding, Severity, bad
 from node.errors import ErrorCode, Refused
-from node.runtime.addresses import split_address
-from node.runtime.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY, find_configs
-from node.runtime.config.loading import KINDS
-from node.runtime.config.model import BackendConfig, StandaloneConfig
-from node.runtime.config.section import ConfigSection
 from node.runtime.diagnosis.database import DatabaseUnavailable
 from node.runtime.runtime import SystemRuntime
 

@@ -8,10 +8,10 @@ from typing import Annotated
 import typer
 
 from node.access.command_client import CommandClient
+from node.config.default_files import SYSTEM_DIRECTORY
+from node.config.model import LogConfig
 from node.operations.node_options import with_node_options
 from node.runtime import logs
-from node.runtime.config.default_files import SYSTEM_DIRECTORY
-from node.runtime.config.model import LogConfig
 
 
 def register(app: typer.Typer) -> None:
@@ -27,9 +27,9 @@ def balancer(
     / "balancer.yaml",
 ) -> None:
     """Keep HAProxy's servers equal to the cluster's frontends. `lnnode join` sets this up."""
+    from node.config.balancer import BalancerConfig
+    from node.config.loading import load
     from node.install import balancer as process
-    from node.runtime.config.balancer import BalancerConfig
-    from node.runtime.config.loading import load
 
     settings = load(BalancerConfig, config, {})
     logs.configure(LogConfig(), process="balancer")

@@ -6,6 +6,7 @@ from typing import Annotated
 import typer
 
 from node.access.command_client import CommandClient
+from node.config.loading import load_backend
 from node.errors import ErrorCode, Refused
 from node.inputs.text import printable
 from node.operations.aliases import Aliases
@@ -20,7 +21,6 @@ from node.operations.daily import (
     print_table,
 )
 from node.operations.node_options import with_node_options
-from node.runtime.config.loading import load_backend
 from node.schema.closing import ForceCloseInfo
 from node.schema.status import AlarmInfo
 

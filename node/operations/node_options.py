@@ -9,7 +9,7 @@ from typing import Annotated, Any, Concatenate, ParamSpec
 import typer
 
 from node.access.command_client import CommandClient
-from node.runtime.config.default_files import node_config
+from node.config.default_files import node_config
 
 DEFAULT_API = "unix:~/.lnnode/api.sock"
 

@@ -13,6 +13,8 @@ from typing import Annotated, Any
 import typer
 
 from node.access.command_client import CommandClient
+from node.config.default_files import find_node_configs
+from node.config.loading import load_backend
 from node.errors import Invalid, Refused
 from node.inputs.text import printable
 from node.operations import setup_commands as launch
@@ -20,8 +22,6 @@ from node.operations.daily import Yes, confirm_spending
 from node.operations.database import become_owner
 from node.operations.node_options import declare
 from node.operations.wallet_upkeep import POLL_S, follow_rescan, for_core
-from node.runtime.config.default_files import find_node_configs
-from node.runtime.config.loading import load_backend
 from node.schema.backup import RecoveryProgress
 
 PEER_STORAGE_S = 10.0  # a peer sends it right after init

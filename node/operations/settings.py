@@ -12,16 +12,16 @@ import yaml
 
 from node.access.command_client import CommandClient
 from node.access.settings_access import SettingsAccess
+from node.config import changes, scope
+from node.config.scope import Values
+from node.config.stored import SettingsHistoryEntry
+from node.config.unusual_values import warnings_for
 from node.errors import Invalid, Refused
 from node.inputs.text import printable
 from node.inputs.yaml_files import parse_mapping
 from node.operations import settings_file
 from node.operations.daily import AsJson, Yes, print_json, print_table
 from node.operations.node_options import with_node_options
-from node.runtime.config import changes, scope
-from node.runtime.config.scope import Values
-from node.runtime.config.stored import SettingsHistoryEntry
-from node.runtime.config.unusual import warnings_for
 from node.runtime.editor import edited
 from node.schema.status import ChangedSettings
 

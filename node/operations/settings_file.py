@@ -7,10 +7,10 @@ from typing import Any
 
 import yaml
 
+from node.config import scope
 from node.errors import Refused
 from node.inputs.files import read_text
 from node.inputs.yaml_files import UnquotedScalar, parse_mapping
-from node.runtime.config import scope
 
 
 def node_keys(path: Path) -> list[str]:

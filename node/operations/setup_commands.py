@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from node.config.addresses import join_address
+from node.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
 from node.errors import Refused
 from node.operations import host_commands
 from node.operations.node_options import declare
-from node.runtime.addresses import join_address
-from node.runtime.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
 
 if TYPE_CHECKING:
     from node.install.init import RestoreSource

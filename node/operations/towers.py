@@ -6,12 +6,12 @@ from typing import Annotated
 import typer
 
 from node.access.command_client import CommandClient
+from node.config.default_files import config_of
+from node.config.loading import load
+from node.config.tower import TowerConfig
 from node.crypto.keys import public_key
 from node.operations.daily import AsJson, print_json, print_table
 from node.operations.node_options import with_node_options
-from node.runtime.config.default_files import config_of
-from node.runtime.config.loading import load
-from node.runtime.config.tower import TowerConfig
 from node.schema.towers import TowerInfo
 
 app = typer.Typer(

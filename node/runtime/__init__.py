@@ -1,1 +1,1 @@
-"""The I/O layer: sockets, clock, randomness, configuration, logging and metrics."""
+"""The I/O layer: sockets, clock, randomness, TLS, HTTP, logging and metrics."""

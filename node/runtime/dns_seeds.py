@@ -14,10 +14,10 @@ import dns.resolver
 from dns.rdatatype import AAAA, SRV, A, RdataType
 from msgspec import Struct
 
+from node.config.addresses import join_address, split_address
 from node.crypto.keys import is_valid_point
 from node.errors import Refused
 from node.runtime import socks
-from node.runtime.addresses import join_address, split_address
 from node.wire.ids import NodeId
 
 TIMEOUT_S, PROXY_TIMEOUT_S = 10.0, 60.0  # for one query

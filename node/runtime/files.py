@@ -4,7 +4,7 @@ import contextlib
 import resource
 from pathlib import Path
 
-from node.runtime.addresses import split_address
+from node.config.addresses import split_address
 
 SPARE_FILES = 100  # for files other than peer sockets: links, logs, libraries
 MACOS_OPEN_MAX = 10_240

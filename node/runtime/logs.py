@@ -11,9 +11,9 @@ from typing import Any, TextIO, cast
 
 import structlog
 
+from node.config.model import LogConfig
 from node.errors import Refused
 from node.inputs.log_sink import LogSink, escape_controls
-from node.runtime.config.model import LogConfig
 from node.runtime.log_messages import MESSAGES
 
 LINES_BURST, LINES_PER_S = 200.0, 10.0  # per event: 2 KB/s each, and strangers can trigger a dozen events

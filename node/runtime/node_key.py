@@ -8,12 +8,12 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
+from node.config.model import NodeKeyConfig
 from node.crypto.derivation import node_secret
 from node.crypto.keys import is_valid_secret
 from node.errors import Refused
 from node.inputs.files import decode_text
 from node.runtime import seed_file
-from node.runtime.config.model import NodeKeyConfig
 from node.runtime.extras import pip_install
 
 OTHERS_RIGHTS = 0o077

@@ -14,9 +14,9 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Protocol, TypeVar
 
+from node.config.addresses import join_address, split_address
 from node.errors import Refused
 from node.runtime import socks
-from node.runtime.addresses import join_address, split_address
 from node.runtime.diagnosis.clock import SteadyClock
 from node.runtime.periodic_thread import since_boot_s
 from node.runtime.socket_files import binding

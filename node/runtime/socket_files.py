@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from node.config.addresses import split_address
 from node.errors import Refused
-from node.runtime.addresses import split_address
 
 
 @contextmanager

@@ -5,8 +5,8 @@ import socket
 
 from msgspec import Struct
 
+from node.config.addresses import is_loopback, split_address
 from node.errors import Refused
-from node.runtime.addresses import is_loopback, split_address
 
 # RFC 1928, and from 0xF0 on tor's own, which it sends where its SocksPort has the flag ExtendedErrors (tor's
 # socks-extensions.txt).

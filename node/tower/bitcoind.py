@@ -4,7 +4,7 @@ from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, Credentia
 from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.credentials import credentials
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
-from node.runtime.config.tower import TowerBitcoindConfig
+from node.config.tower import TowerBitcoindConfig
 from node.runtime.http.client import HttpClient
 
 # All that a tower and its `doctor` call, for bitcoind's rpcwhitelist.

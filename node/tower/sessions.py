@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from functools import partial
 
 from node.bitcoin.justice import BLOB_SIZE, BlobType
+from node.config.tower import TowerConfig
 from node.errors import Refused
 from node.runtime import logs
-from node.runtime.config.tower import TowerConfig
 from node.runtime.runtime import Runtime
 from node.tower.store import TowerSession, TowerStore
 from node.wire import wtwire

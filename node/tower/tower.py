@@ -7,13 +7,13 @@ from prometheus_client.metrics_core import Metric
 
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.store.identity import CHAIN_HASHES
+from node.config.tower import TowerConfig
 from node.crypto.keys import public_key
 from node.errors import Refused
+from node.membership import join_protocol
+from node.membership.files import ports_of
+from node.membership.sync import MemberSync
 from node.runtime import logs
-from node.runtime.config.tower import TowerConfig
-from node.runtime.membership import join_protocol
-from node.runtime.membership.files import ports_of
-from node.runtime.membership.sync import MemberSync
 from node.runtime.metrics import counter, gauge, gauges
 from node.runtime.runtime import BoundListener, Runtime
 from node.tower.keys import load_secrets

@@ -6,8 +6,8 @@ import sys
 
 from node.bitcoin.transaction import parse
 from node.channel.commitments import published
-from node.runtime.config.model import BackendConfig, BitcoindConfig, LogConfig, StandaloneConfig
-from node.runtime.config.wallet import WalletConfig
+from node.config.model import BackendConfig, BitcoindConfig, LogConfig, StandaloneConfig
+from node.config.wallet import WalletConfig
 from node.runtime.logs import configure
 from node.runtime.runtime import SystemRuntime
 from node.standalone import StandaloneNode

@@ -21,7 +21,7 @@ from services import START_S, Database, HostRpc, PrivateTor, start_chain
 from systemd import Unit
 
 from lnsim.process.api_client import NodeApiClient
-from node.runtime.config.model import BackendConfig
+from node.config.model import BackendConfig
 
 ADDRESSES = {
     "lb": ("10.0.0.5", "203.0.113.7"),

@@ -7,7 +7,7 @@ import sys
 from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.peers.swarm.swarm import LocalSwarm, SwarmConfig
 from lnsim.scenario.graph_generator import REGTEST
-from node.runtime.addresses import split_address
+from node.config.addresses import split_address
 from node.runtime.runtime import SystemRuntime
 
 PER_S = 100.0

@@ -21,10 +21,10 @@ from gossip_pen import Pen
 from lnsim.peers.foreign.driver import parse_scid
 from node.backend.store.identity import CHAIN_HASHES
 from node.bitcoin.scripts import funding_script, p2wsh
+from node.config.model import BackendConfig, BitcoindConfig, LogConfig, StandaloneConfig
 from node.crypto.hashes import hash256
 from node.gossip.graph import ChannelAdded, ChannelUpdated, NodeAnnounced
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig, BitcoindConfig, LogConfig, StandaloneConfig
 from node.runtime.runtime import SystemRuntime
 from node.standalone import StandaloneNode
 

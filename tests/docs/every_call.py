@@ -22,14 +22,14 @@ from lnsim.stages.world.loop import run
 from node.backend.backend import Backend
 from node.backend.recovery import recovery
 from node.channel import events as ev
+from node.config.cluster import ClusterConfig
+from node.config.lsp import LspConfig
+from node.config.model import BackendConfig, BitcoindConfig, ChannelConfig
 from node.crypto.hashes import sha256
 from node.link import frames
 from node.link.messages import DRAINS
+from node.membership.joining import join, parse_token
 from node.payment import invoice as bolt11
-from node.runtime.config.cluster import ClusterConfig
-from node.runtime.config.lsp import LspConfig
-from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig
-from node.runtime.membership.joining import join, parse_token
 from node.runtime.runtime import SystemRuntime
 from node.schema.api import CALLS
 from node.schema.opening import ChannelRequest

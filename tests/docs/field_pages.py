@@ -12,9 +12,9 @@ import tor.config
 from lnsim.scenario import metrics
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.workloads import Workload
-from node.runtime.config.balancer import BalancerConfig
-from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
-from node.runtime.config.tower import TowerConfig
+from node.config.balancer import BalancerConfig
+from node.config.model import BackendConfig, FrontendConfig, StandaloneConfig
+from node.config.tower import TowerConfig
 
 NAMES = {
     mi.StrType: "string", mi.IntType: "integer", mi.FloatType: "number", mi.BoolType: "boolean",

@@ -25,8 +25,8 @@ import waits_page
 from inline_numbers import with_current_numbers
 from markup import ROOT
 
+from node.config.model import LogConfig
 from node.runtime import logs
-from node.runtime.config.model import LogConfig
 
 REFERENCE = ROOT / "docs" / "reference"
 PAGES = {

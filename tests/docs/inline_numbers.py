@@ -13,8 +13,8 @@ from markup import ROOT, sources
 
 import tor.config
 from node.channel.parameters import ChannelAcceptanceLimits
+from node.config.model import BackendConfig, FrontendConfig
 from node.link.messages import SessionSettings
-from node.runtime.config.model import BackendConfig, FrontendConfig
 
 NUMBER = re.compile(r"(?:\d[\d,.]*)?<!--([\w.]+)(?:([/*])(\d+))?-->")
 DEFAULTS = {

@@ -12,11 +12,11 @@ from markup import codes, page, sources, table
 import node.runtime.log_messages
 import tor.log_messages
 from node.backend import metrics as backend_metrics
+from node.config.model import FrontendConfig
+from node.config.tower import TowerConfig
 from node.frontend import metrics as frontend_metrics
 from node.frontend.frontend import Frontend
 from node.runtime import logs
-from node.runtime.config.model import FrontendConfig
-from node.runtime.config.tower import TowerConfig
 from node.runtime.metrics import certificate_expiry
 from node.tower.tower import Tower
 from tor import status

@@ -19,7 +19,7 @@ import tor.cli
 import tor.config
 from node.backend.store.store import SCHEMA_VERSION
 from node.channel import deadlines
-from node.runtime.config import loading
+from node.config import loading
 
 DOCS = ROOT / "docs"
 PAGES = {path: path.read_text() for path in markdown_files()}

@@ -16,9 +16,9 @@ from waiting import block_until
 from node.cli import app
 from node.client import Client
 from node.errors import ErrorCode, Refused
+from node.membership.joining import join, parse_token
 from node.rpc.errors import ApiError, OutcomeUnknown, Unauthorized, Unreachable
 from node.runtime.http.forwarding import LeaderConnector
-from node.runtime.membership.joining import join, parse_token
 
 pytestmark = pytest.mark.e2e
 

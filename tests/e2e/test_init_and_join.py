@@ -16,12 +16,12 @@ from typer.testing import CliRunner
 from node.backend.store.identity import backup_secret
 from node.channel.static_backup import pack
 from node.cli import app
+from node.config.loading import load_backend
+from node.config.scope import named_in
 from node.crypto.mnemonic import seed_of, words_of
 from node.errors import Refused
 from node.install.words import ASKED_WORDS
 from node.install.words import listed as in_columns
-from node.runtime.config.loading import load_backend
-from node.runtime.config.scope import named_in
 
 pytestmark = pytest.mark.e2e
 

@@ -5,9 +5,9 @@ import sys
 import pytest
 
 from lndapi.cli import run
+from node.config.model import LogConfig
 from node.errors import Refused
 from node.runtime import logs
-from node.runtime.config.model import LogConfig
 
 
 def test_a_missing_extra_is_reported_without_a_running_node(tmp_path, monkeypatch):

@@ -7,10 +7,10 @@ from ports import HOST, free_port
 from lnsim.chain.server import ChainServer, ChainServerOptions
 from lnsim.process.waiting import wait_until
 from node.backend import metrics
+from node.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
+from node.config.model import BackendConfig, StandaloneConfig
 from node.doctor import backend as doctor
 from node.doctor.finding import Severity
-from node.runtime.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
-from node.runtime.config.model import BackendConfig, StandaloneConfig
 from node.runtime.runtime import SystemRuntime
 from node.standalone import StandaloneNode
 

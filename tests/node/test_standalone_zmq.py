@@ -4,7 +4,7 @@ from ports import HOST, free_port
 
 from lnsim.chain.server import ChainServer
 from lnsim.process.waiting import wait_until
-from node.runtime.config.model import BackendConfig, BitcoindConfig, StandaloneConfig
+from node.config.model import BackendConfig, BitcoindConfig, StandaloneConfig
 from node.runtime.runtime import SystemRuntime
 from node.standalone import StandaloneNode
 

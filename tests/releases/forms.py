@@ -26,11 +26,11 @@ from node.backend.store.store import SCHEMA
 from node.backend.towers.records import SessionRecord, TowerRecord
 from node.channel.model import STORED_FORM
 from node.channel.onchain.revoked import LegacyRevokedCommitment, RevocationLogEntry
+from node.config.stored import SettingsRecord
 from node.payment.forward import ForwardCircuit
 from node.payment.lsps.order import ChannelOrder
 from node.payment.routing_policy import PolicyHistory, PolicyOverride
 from node.payment.send import OutgoingPayment
-from node.runtime.config.stored import SettingsRecord
 
 # By table: what its column `data` holds (`value` of meta, for one of its keys).
 STORED = {

@@ -16,11 +16,11 @@ from node.channel import events as ev
 from node.channel.model import Channel, Htlc, decode
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.step import step
+from node.config.stored import RECORD, SettingsCodec, SettingsRecord
 from node.crypto.derivation import channel_keys, node_secret
 from node.payment.forward import ForwardCircuit
 from node.payment.lsps.order import ChannelOrder
 from node.payment.send import OutgoingPayment
-from node.runtime.config.stored import RECORD, SettingsCodec, SettingsRecord
 from node.wire.bolt2 import ChannelReestablish
 from node.wire.codec import encode
 

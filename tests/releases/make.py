@@ -26,8 +26,8 @@ from lnsim.stages.world.loop import run  # noqa: E402 - likewise
 from node.backend.store.sqlite_store import SqliteStore  # noqa: E402 - likewise
 from node.backend.store.store import SCHEMA_VERSION  # noqa: E402 - likewise
 from node.backend.store.tables import TABLES  # noqa: E402 - likewise
+from node.config.model import LogConfig  # noqa: E402 - likewise
 from node.runtime import logs  # noqa: E402 - likewise
-from node.runtime.config.model import LogConfig  # noqa: E402 - likewise
 from node.runtime.release import release  # noqa: E402 - likewise
 
 SEED = 1

@@ -12,7 +12,7 @@ from scene import ALICE
 from town import TODAY
 
 from lnsim.stages.world.loop import run
-from node.runtime.config.model import BackendConfig
+from node.config.model import BackendConfig
 
 pytestmark = pytest.mark.exploration
 

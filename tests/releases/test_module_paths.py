@@ -40,18 +40,21 @@ def test_an_old_path_warns_its_importer_and_gives_the_same_objects():
     program = """
 import lnsim.world.loop
 from node.crypto import spoken
-from node.runtime.config import BackendConfig
-import lnsim.stages.world.loop, node.crypto.signmessage, node.runtime.config.model
+from node.runtime.tls import MutualTls
+from node.runtime.config import BackendConfig, model
+import lnsim.stages.world.loop, node.config.model, node.crypto.signmessage, node.runtime.tls.mutual
 assert lnsim.world.loop is lnsim.stages.world.loop
 assert spoken is node.crypto.signmessage and spoken.__name__ == "node.crypto.signmessage"
-assert BackendConfig is node.runtime.config.model.BackendConfig
+assert MutualTls is node.runtime.tls.mutual.MutualTls
+assert model is node.config.model and BackendConfig is model.BackendConfig
 """
     said = python("-c", program).stderr
     assert (
         "<string>:2: DeprecationWarning: lnsim.world.loop has moved: import lnsim.stages.world.loop" in said
     )
     assert "<string>:3: DeprecationWarning: node.crypto.spoken has moved" in said
-    assert "<string>:4: DeprecationWarning: node.runtime.config.BackendConfig has moved" in said
+    assert "<string>:4: DeprecationWarning: node.runtime.tls.MutualTls has moved" in said
+    assert "<string>:5: DeprecationWarning: node.runtime.config has moved" in said
 
 
 def test_an_old_path_runs_as_a_program():

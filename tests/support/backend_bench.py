@@ -22,13 +22,13 @@ from node.channel.model import Channel, ChannelLifecycle, decode, encode
 from node.channel.opening import open_incoming, open_outgoing, output_script
 from node.channel.parameters import ChannelAcceptanceLimits, LocalParams, OpenContext, OpenRequest, negotiated
 from node.channel.step import step
+from node.config.model import BackendConfig, ChannelConfig
 from node.crypto.derivation import channel_keys
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.link import frames
 from node.link import messages as lm
 from node.peer.handshake import HandshakeInitiator
-from node.runtime.config.model import BackendConfig, ChannelConfig
 from node.wire import bolt1, bolt2, codec
 from node.wire.bolt7 import AnnouncementSignatures
 from node.wire.features import ChannelType

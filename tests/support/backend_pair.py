@@ -9,8 +9,8 @@ from ports import free_port
 from waiting import block_until
 
 from node.client import Client
+from node.membership.joining import MemberPorts, join, parse_token
 from node.rpc.errors import InvalidArgument, Unreachable
-from node.runtime.membership.joining import MemberPorts, join, parse_token
 
 PATIENCE_S = 60
 TODAYS = (BIN / "lnnode",)

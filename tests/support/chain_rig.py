@@ -6,9 +6,9 @@ from road import Road
 
 from node.channel import events as ev
 from node.channel.commitments import published
+from node.config.model import BitcoindConfig
 from node.crypto.hashes import sha256
 from node.payment import invoice as bolt11
-from node.runtime.config.model import BitcoindConfig
 from node.wire.bolt4 import HopPayload, PaymentData
 
 

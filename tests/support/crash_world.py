@@ -17,8 +17,8 @@ from lnsim.stages.world.database import UnsyncedStore
 from node.backend.backend import Backend
 from node.backend.payments.receiving import InvoiceRecord
 from node.channel.model import PeerConnectivity
+from node.config.model import BackendConfig, BitcoindConfig, ChannelConfig
 from node.payment.send import OutgoingPayment
-from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig
 from node.runtime.runtime import SystemRuntime
 
 NOW_S = 1_700_000_000.0

@@ -14,7 +14,7 @@ from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.peers.worker.worker import typed
 from lnsim.stages.world.loop import run
 from lnsim.stages.world.world import World
-from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
+from node.config.model import BackendConfig, ChannelConfig, StandaloneConfig
 from node.standalone import StandaloneNode
 
 elapse = asyncio.sleep  # virtual time: nobody waits

@@ -10,7 +10,7 @@ from lnsim.chain.rpc.protocol import call
 from node.bitcoin.block import parse_block
 from node.bitcoin.transaction import txid_of
 from node.channel.commitments import published
-from node.runtime.config.tower import TowerConfig
+from node.config.tower import TowerConfig
 from node.tower.tower import Tower
 
 DELAY_BLOCKS = 20

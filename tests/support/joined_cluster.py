@@ -9,11 +9,11 @@ from ports import free_port
 from waiting import until
 
 from node.backend.backend import Backend
+from node.config.loading import load
+from node.config.model import BackendConfig, FrontendConfig
 from node.errors import Refused
 from node.frontend.frontend import Frontend
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.membership.joining import MemberPorts, join, parse_token
+from node.membership.joining import MemberPorts, join, parse_token
 from node.runtime.runtime import SystemRuntime
 from node.standalone import lead, open_store
 

@@ -8,9 +8,9 @@ from wallets import rpc, setting
 from world_line import Line
 
 from lnsim.stages.world.loop import run
+from node.config.lsp import LspConfig
+from node.config.model import ChannelConfig
 from node.payment.lsps.rpc import MESSAGE_TYPE
-from node.runtime.config.lsp import LspConfig
-from node.runtime.config.model import ChannelConfig
 from node.wire.bolt2 import FundingCreated
 
 AMOUNT_MSAT, FEE_MSAT = 300_000_000, 3_000_000

@@ -2,9 +2,9 @@
 
 import time
 
+from node.config.model import BackendConfig
 from node.doctor import database as doctor_database
 from node.doctor.finding import Severity
-from node.runtime.config.model import BackendConfig
 
 
 def complaints(url):

@@ -15,8 +15,8 @@ from waiting import block_until
 from node.backend.store import leadership
 from node.backend.store import lease as leases
 from node.backend.store.store import StoreUnavailable
+from node.config.model import BackendConfig
 from node.runtime import postgres as connections
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import SystemRuntime
 
 PATIENCE_S = 30

@@ -25,10 +25,10 @@ PARTS = {
     "Bitcoind": "node.backend.chain.bitcoind.client:BitcoindClient",
     "BitcoindRpc": "node.backend.chain.bitcoind.rpc",
     "Frontend": "node.frontend.frontend",
-    "BackendConfig": "node.runtime.config.model",
-    "BitcoindConfig": "node.runtime.config.model",
-    "ChannelConfig": "node.runtime.config.model",
-    "FrontendConfig": "node.runtime.config.model",
+    "BackendConfig": "node.config.model",
+    "BitcoindConfig": "node.config.model",
+    "ChannelConfig": "node.config.model",
+    "FrontendConfig": "node.config.model",
     "Refused": "node.errors",
 }
 

@@ -6,7 +6,7 @@ from aiohttp import web
 from ports import HOST, free_port
 
 from node.backend.store.identity import CHAIN_HASHES
-from node.runtime.config.model import BitcoindConfig
+from node.config.model import BitcoindConfig
 
 
 def pass_for(core, network):

@@ -11,9 +11,9 @@ from msgspec.structs import replace
 from node.access.offline_settings import OfflineSettings
 from node.backend.backend import Backend
 from node.backend.start_checks import start_check
-from node.runtime.config import scope
-from node.runtime.config.installation import file_of
-from node.runtime.config.model import BackendConfig
+from node.config import scope
+from node.config.model import BackendConfig
+from node.membership.installation import file_of
 from node.standalone import lead, open_store
 
 

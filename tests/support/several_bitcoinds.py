@@ -17,8 +17,8 @@ from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import Server
-from node.runtime.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
-from node.runtime.config.model import BackendConfig
+from node.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
+from node.config.model import BackendConfig
 from node.standalone import BitcoindConnections
 
 NOW_S = 1_760_000_000.0

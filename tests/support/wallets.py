@@ -13,7 +13,7 @@ import pytest
 from ledgers import sat
 
 from node.bitcoin.transaction import parse
-from node.runtime.config.wallet import WalletConfig
+from node.config.wallet import WalletConfig
 from node.wallet.keys import BRANCHES, Keychain, KeyPath
 
 ON_BUILTIN = pytest.mark.wallets("builtin")

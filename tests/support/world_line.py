@@ -9,8 +9,8 @@ from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.stages.world.loop import run
 from lnsim.stages.world.world import World
 from node.backend.api.formats import format_scid
+from node.config.model import BackendConfig, ChannelConfig, StandaloneConfig
 from node.gossip import raw as gossip
-from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
 from node.standalone import StandaloneNode, open_store
 
 elapse = asyncio.sleep  # virtual time: nobody waits

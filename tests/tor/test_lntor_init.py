@@ -17,8 +17,8 @@ from onion import ROOT, SOON_S, until
 
 from lnsim.peers.hub import HUB, InitialUtxos, NodeUnderTest
 from lnsim.process.process import command
-from node.runtime.membership.join_protocol import MemberPorts, parse_token
-from node.runtime.membership.joining import join
+from node.membership.join_protocol import MemberPorts, parse_token
+from node.membership.joining import join
 from tor import admin, keyfile
 
 pytestmark = [pytest.mark.tor, pytest.mark.asyncio(loop_scope="module")]

@@ -5,7 +5,7 @@ import socket
 import pytest
 from coincurve import PrivateKey
 
-from node.runtime.membership.join_protocol import JoinToken
+from node.membership.join_protocol import JoinToken
 from tor import handshake, key_backup, keyfile
 from tor.config import OnionServiceConfig, load
 from tor.errors import PermanentError

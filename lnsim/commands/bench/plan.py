@@ -10,8 +10,8 @@ from msgspec import Struct
 from lnsim.commands.bench.rivals import RivalConfig
 from lnsim.scenario.graph_generator import CHANNELS, NODES
 from lnsim.stages.target.target import ChainEndpoint, TargetNode
+from node.config.model import BackendConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 
 Figures = dict[str, Any]
 MAX_PEERS = 50

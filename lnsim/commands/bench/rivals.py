@@ -18,8 +18,8 @@ from lnsim.process.api_client import CallFailed
 from lnsim.process.process import ProcessFailed
 from lnsim.process.run_directory import make_run_directory, remove_run_directory
 from lnsim.stages.target.target import ChainEndpoint, TargetNode
+from node.config.addresses import join_address
 from node.errors import Refused
-from node.runtime.addresses import join_address
 
 OPTION = "--against"
 

@@ -14,8 +14,8 @@ from lnsim.run.caveats import generator_lag
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import frontends
 from lnsim.scenario.model import Scenario
+from node.config.model import ChannelConfig
 from node.errors import Refused
-from node.runtime.config.model import ChannelConfig
 
 MAX_TRIALS = 20
 PRECISION = 0.03  # between the highest rate that held and the lowest that failed

@@ -34,7 +34,7 @@ from lnsim.scenario.model import (
 )
 from lnsim.scenario.network import ZERO_FEE, at_hub_alone, killable_peers, wallet_kind
 from node.channel.deadlines import MIN_DELTA_BLOCKS
-from node.runtime.config.model import BackendConfig
+from node.config.model import BackendConfig
 
 MAX_FAULTS = 6  # more would only hide one another
 FIRST_FAULT_S = 1.0

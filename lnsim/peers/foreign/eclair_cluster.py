@@ -14,10 +14,10 @@ from lnsim.process.api_client import CallFailed
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from lnsim.process.process import ExternalProgram, Supervisor
 from lnsim.process.waiting import all_of
+from node.config.addresses import join_address
 from node.crypto.hashes import hash256
 from node.gossip import raw as gossip
 from node.gossip.graph import ChannelAdded, ChannelUpdated, Delta, NodeAnnounced
-from node.runtime.addresses import join_address
 
 FRONT_PROGRAM = "eclair-front.sh"
 START_S = 600.0  # of several JVMs on a busy machine

@@ -17,8 +17,8 @@ from lnsim.peers.foreign.driver import (
 )
 from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.waiting import wait_until
+from node.config.addresses import join_address, split_address
 from node.errors import ErrorCode
-from node.runtime.addresses import join_address, split_address
 
 View = dict[str, Any]
 

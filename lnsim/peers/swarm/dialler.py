@@ -9,7 +9,7 @@ from typing import Protocol
 from msgspec import Struct
 
 from lnsim.peers.swarm.connection import LightConnection
-from node.runtime.addresses import split_address
+from node.config.addresses import split_address
 from node.runtime.runtime import ProtocolFactory, Runtime
 from node.runtime.socks import SocksProxy
 

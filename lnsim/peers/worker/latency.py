@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, cast
 
-from node.runtime.addresses import split_address
+from node.config.addresses import split_address
 from node.runtime.runtime import BoundListener, ProtocolFactory, Runtime
 
 

@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 from node.backend.store.sqlite_store import COMMITS, DATABASE, SqliteStore
 from node.backend.store.store import Statements, Store
 from node.backend.store.tables import META
-from node.runtime.addresses import split_address
-from node.runtime.config.model import BackendConfig
+from node.config.addresses import split_address
+from node.config.model import BackendConfig
 from node.runtime.runtime import BoundListener, ProtocolFactory, SystemRuntime
 from node.runtime.socks import SocksProxy
 from node.runtime.tls.mutual import MutualTls

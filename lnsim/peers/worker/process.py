@@ -19,8 +19,8 @@ from lnsim.process.clock import follow
 from lnsim.process.json_lines import crash, serve
 from lnsim.process.loop import run
 from lnsim.scenario.stage import RUDE
+from node.config.model import LogConfig
 from node.runtime import logs
-from node.runtime.config.model import LogConfig
 from node.runtime.files import raise_file_limit
 from node.runtime.runtime import SystemRuntime
 

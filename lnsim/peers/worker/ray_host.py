@@ -14,8 +14,8 @@ from lnsim.peers.gauges import MeasuredProcess
 from lnsim.peers.worker.process import RayWorker
 from lnsim.process.api_client import CallFailed
 from lnsim.process.process import ProcessFailed, ResourceUsage
+from node.config.addresses import split_address
 from node.errors import Refused
-from node.runtime.addresses import split_address
 
 MAX_CALLS = 10_000  # of one worker, at once: each payment under way is one
 START_TIMEOUT_S = 60.0  # a node that has started no actor yet starts a process, which loads its code

@@ -29,8 +29,8 @@ from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.link.session import Session
 from node.backend.store.store import Store
+from node.config.model import BackendConfig, StandaloneConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig, StandaloneConfig
 from node.runtime.runtime import Runtime
 from node.standalone import StandaloneNode, open_store
 from node.wire.ids import NodeId

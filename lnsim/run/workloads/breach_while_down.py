@@ -9,7 +9,7 @@ from lnsim.run.context import WorkloadRunner
 from lnsim.run.host import host_of
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.stage import PeerNode, chain_of
-from node.runtime.config.model import ChannelConfig
+from node.config.model import ChannelConfig
 
 PUNISHED = "the tower punishes a breach while every backend is down"
 CHEAT_TIMEOUT_S = 30.0  # for a payment that makes an old state worth more than the newest

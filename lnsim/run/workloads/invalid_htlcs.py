@@ -12,7 +12,7 @@ from lnsim.run.context import RunContext, WorkloadRunner
 from lnsim.run.timing import ticks
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB, InvalidHtlcs
-from node.runtime.config.model import FeeConfig
+from node.config.model import FeeConfig
 from node.schema.channels import ChannelInfo
 
 ENFORCED = "the hub fails invalid HTLCs with the right code"

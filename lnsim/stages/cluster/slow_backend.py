@@ -11,8 +11,8 @@ from lnsim.stages.outage import DatabaseOutage
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Statements, Store
 from node.cli import run_backend
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig
+from node.config.loading import load
+from node.config.model import BackendConfig
 
 ARGV = (sys.executable, "-m", "lnsim.stages.cluster.slow_backend")
 DELAY_FILE, UNREACHABLE_FILE = "commit_delay_s", "away"

@@ -51,9 +51,9 @@ from lnsim.stages.onion.needed import require_tor
 from lnsim.stages.real import LocalWorkerHost, ProcessStage
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.sqlite_store import DATABASE
+from node.config.addresses import join_address
+from node.config.model import BackendConfig
 from node.errors import Refused
-from node.runtime.addresses import join_address
-from node.runtime.config.model import BackendConfig
 from node.standalone import open_store
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from lnsim.process.waiting import wait_until
 from lnsim.scenario.clusters import BACKENDS, TAKEOVERS
 from node.backend.store.identity import SEED_SIZE, load_seed
 from node.backend.store.term import TAKEN_OVER
-from node.runtime.config.installation import Installation, note_installation
+from node.membership.installation import Installation, note_installation
 
 
 class BackendPair:

@@ -23,7 +23,7 @@ from lnsim.scenario.model import TorSpec
 from lnsim.scenario.stage import LinkState
 from lnsim.stages.cluster import link_proxy
 from lnsim.stages.onion.probe import OnionServiceProbe, OutageTracker, TargetReturnTracker
-from node.runtime.addresses import join_address
+from node.config.addresses import join_address
 from node.runtime.runtime import SystemRuntime
 from tor import admin
 from tor.control import ControlConnection, TorCommandError

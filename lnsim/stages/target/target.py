@@ -17,11 +17,11 @@ from lnsim.scenario.expectation import parse
 from lnsim.scenario.model import DIRECT, OURS, HostsSpec, Scenario
 from lnsim.scenario.policies import ends
 from node.backend.store.identity import CHAIN_HASHES
+from node.config.addresses import split_address
 from node.crypto.keys import is_valid_point
 from node.errors import MalformedMessage, Refused
 from node.inputs.addresses import parse_address
 from node.inputs.files import read_secret
-from node.runtime.addresses import split_address
 from node.wire import bolt1
 from node.wire.codec import decode
 

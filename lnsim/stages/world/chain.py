@@ -31,7 +31,7 @@ from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import Server
 from node.backend.chain.watch.chain_watcher import ChainNotifications
-from node.runtime.config.model import BackendConfig
+from node.config.model import BackendConfig
 
 # The hub's bitcoind, modelled as its connection to the shared chain. It can fail calls, restart and lose its
 # wallet.

@@ -28,11 +28,11 @@ from node.backend.store.identity import SEED_SIZE
 from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store, StoreUnavailable
 from node.channel.model import ENDED
+from node.config.model import BackendConfig, FrontendConfig
 from node.errors import FatalError, Refused
 from node.frontend.frontend import Frontend
 from node.link import frames
 from node.link.messages import LinkRejected, SessionSettings
-from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.release import release
 from node.wire.ids import ChannelId

@@ -19,7 +19,7 @@ from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import CommitPosition, Statements, Store, StoreUnavailable
 from node.backend.store.tables import Parameters
 from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, LeaseTimer, taken_over
-from node.runtime.config.stored import RECORD, REPORT_PREFIX
+from node.config.stored import RECORD, REPORT_PREFIX
 
 # The SQLite stores: the real one, on a file without fsync. A kill closes it.
 

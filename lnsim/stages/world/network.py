@@ -21,8 +21,8 @@ from lnsim.stages.world.transport import (
     TransportOwner,
     WorldTransport,
 )
+from node.config.addresses import join_address, split_address
 from node.errors import Refused
-from node.runtime.addresses import join_address, split_address
 from node.runtime.runtime import ProtocolFactory
 
 UNIX_LATENCY_S = (0.000_02, 0.000_3)

@@ -18,7 +18,7 @@ from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store
-from node.runtime.config.model import BackendConfig
+from node.config.model import BackendConfig
 from node.schema.api import is_read_only
 
 

@@ -67,17 +67,17 @@ from node.backend.chain.chain_health import MAX_BLOCK_GAP_S
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store
-from node.frontend.frontend import Frontend
-from node.gossip.graph import Delta
-from node.runtime.config.dual_funding import DualFundingConfig
-from node.runtime.config.features import FeaturesConfig
-from node.runtime.config.model import (
+from node.config.dual_funding import DualFundingConfig
+from node.config.features import FeaturesConfig
+from node.config.model import (
     BackendConfig,
     BitcoindConfig,
     ChannelConfig,
     FeeConfig,
     StandaloneConfig,
 )
+from node.frontend.frontend import Frontend
+from node.gossip.graph import Delta
 
 PORT = 9735  # of the node under test; other clusters have the next ones
 POLL_INTERVAL_S = 5.0  # of the chain, beside its notices

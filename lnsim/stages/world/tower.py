@@ -5,7 +5,7 @@ from lnsim.stages.world.chain import MINER, ClusterChain
 from lnsim.stages.world.runtime import WorldRuntime
 from lnsim.stages.world.service import WorldProgram, WorldService
 from lnsim.stages.world.world import World
-from node.runtime.config.tower import TowerBitcoindConfig, TowerConfig
+from node.config.tower import TowerBitcoindConfig, TowerConfig
 from node.tower.tower import Tower
 
 NAME = "tower"

@@ -14,13 +14,14 @@ from starlette.responses import Response, StreamingResponse
 
 from node.backend.api.caller import FORWARDED
 from node.backend.api.server import Rights, error_response
+from node.config.addresses import is_loopback, join_address, split_address
+from node.config.model import BackendConfig
+from node.config.stored import LeaderApiInfo
 from node.errors import ErrorCode, Refused
+from node.membership.files import read_roster
+from node.membership.host_checks import own_api
 from node.rpc import asynchronous
 from node.rpc.protocol import STREAM, ApiAccess, ApiEndpoint
-from node.runtime.addresses import is_loopback, join_address, split_address
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.on_host import own_api
-from node.runtime.config.stored import LeaderApiInfo
 from node.runtime.http.forwarding import (
     CONNECT_TIMEOUT_S,
     FAILURES,
@@ -31,7 +32,6 @@ from node.runtime.http.forwarding import (
     LeaderConnector,
     ResponseHead,
 )
-from node.runtime.membership.files import read_roster
 from node.runtime.tls.mutual import explain
 
 NOT_LEADER = "x-not-leader"  # a header of the answer to a call with FORWARDED

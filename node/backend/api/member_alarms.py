@@ -8,11 +8,11 @@ from node.backend.members.tokens import command_for, id_of, members_of
 from node.backend.node import Node
 from node.backend.store.tables import MemberRow
 from node.inputs.text import printable
+from node.membership.files import firewall_failure
 from node.runtime.diagnosis.alarm import Alarm, Subject
 from node.runtime.diagnosis.clock import SET_THE_CLOCK, ClockJumped, ClockWrong, duration
 from node.runtime.diagnosis.database import CANNOT_COMMIT
 from node.runtime.diagnosis.disk import DISK_FAULTS, disk_alarms
-from node.runtime.membership.files import firewall_failure
 from node.runtime.tls.mutual import DAY_S, EXPIRES_SOON_DAYS
 
 URGENT_DAYS = 7

@@ -11,15 +11,15 @@ from starlette.types import Receive, Scope, Send
 from node.backend.api import leader_client
 from node.backend.api.caller import FORWARDED, origin_of
 from node.backend.api.server import ApiServer, Passwords, Rights, error_response
+from node.config.model import BackendConfig
 from node.errors import ErrorCode, Refused
-from node.runtime.config.model import BackendConfig
+from node.membership.standby import CurrentLeader
 from node.runtime.diagnosis.alarm import Alarm, AlarmLog, Subject, diagnose
 from node.runtime.diagnosis.database import CANNOT_COMMIT, database_unavailable
 from node.runtime.http.body import read_body
 from node.runtime.http.forwarding import ForwardedRequest
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
-from node.runtime.standby import CurrentLeader
 
 WAIT_PERIODS = 2  # leases for which a call waits for a leader
 WAIT_MARGIN_S = 5.0

@@ -15,8 +15,8 @@ from starlette.types import Receive, Scope, Send
 
 from node.backend.api.commands import READS, Commands
 from node.backend.api.server import ApiServer
+from node.config.web import WebConfig
 from node.errors import ErrorCode, Refused
-from node.runtime.config.web import WebConfig
 
 CONTROLS = frozenset({"drain", "undrain", "createoffer", "disableoffer"})
 SPLICES = frozenset({"splice", "bumpsplice"})

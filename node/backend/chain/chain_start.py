@@ -18,10 +18,10 @@ from node.backend.chain.chain_health import MAX_BEHIND, MAX_BLOCK_GAP_S, downloa
 from node.backend.chain.wallet.health import WHICH_WALLET
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.wait_table import WaitKind
+from node.config.model import BackendConfig
 from node.errors import Misconfigured, Refused
+from node.membership.start_problem import StartProblem
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig
-from node.runtime.start_obstacle import StartProblem
 
 RETRY_S = WaitKind.BITCOIND_START.deadline.s
 LOG_EVERY = 60  # tries between two log lines about the wait

@@ -58,13 +58,13 @@ from node.channel.feerates import for_opening
 from node.channel.model import ENDED, Channel
 from node.channel.opening import output_script
 from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.config.model import BackendConfig
 from node.errors import Refused
 from node.gossip.raw import block_height
 from node.gossip.validation import AnnouncedOutput
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
 from node.runtime.batched_iteration import in_batches
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.wire.ids import ChannelId
 

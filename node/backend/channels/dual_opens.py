@@ -5,7 +5,7 @@ from node.backend.wait_table import DUAL_FUNDING_S, HOUR_S, STORED_DUAL_FUNDING_
 from node.channel import events as ev
 from node.channel.dual.model import FundingParams
 from node.channel.model import ENDED
-from node.runtime.config.dual_funding import DualFundingConfig
+from node.config.dual_funding import DualFundingConfig
 from node.runtime.runtime import Runtime
 from node.wire import bolt2
 from node.wire.ids import NodeId

@@ -30,11 +30,11 @@ from node.channel.parameters import (
     OpenContext,
     OpenRequest,
 )
+from node.config.model import ChannelConfig
 from node.crypto.derivation import ChannelKeys
 from node.errors import ErrorCode, Invalid, Refused
 from node.payment.routing_policy import PolicyOverride
 from node.runtime import logs
-from node.runtime.config.model import ChannelConfig
 from node.runtime.runtime import Runtime
 from node.wire import bolt1, bolt2
 from node.wire.features import ChannelType, Feature, Features

@@ -18,10 +18,10 @@ from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.link.session import Session
 from node.channel import events as ev
 from node.channel.model import Channel
+from node.config.addresses import split_address
+from node.config.model import ChannelConfig
 from node.errors import Refused
 from node.runtime import logs
-from node.runtime.addresses import split_address
-from node.runtime.config.model import ChannelConfig
 from node.runtime.runtime import Runtime
 
 LOOK_INTERVAL_S = 5.0

@@ -20,6 +20,8 @@ from node.channel import effects as fx
 from node.channel.availability import GONE_AFTER_S, Availability
 from node.channel.limits import receivable_msat, reserved_below_msat, spendable_msat
 from node.channel.model import ENDED, Channel, ChannelLifecycle
+from node.config.addresses import split_address
+from node.config.model import BackendConfig
 from node.crypto.hashes import hash256
 from node.crypto.keys import sign
 from node.gossip import raw as gossip
@@ -28,9 +30,7 @@ from node.gossip.validation import GossipVerdict, admit
 from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.relay import OutgoingChannel
 from node.payment.routing_policy import NO_FEES, PolicyOverride, RoutingFees
-from node.runtime.addresses import split_address
 from node.runtime.batched_iteration import in_batches
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.wire.addresses import encode_address
 from node.wire.bolt7 import ChannelUpdate, InboundFees, NodeAnnouncement, OwnChannelUpdate

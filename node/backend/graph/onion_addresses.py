@@ -6,9 +6,9 @@ from node.backend.graph.onion_file import OnionAddressFile, onion_address
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
+from node.config.tor import TorConfig
 from node.errors import Refused
 from node.runtime import logs
-from node.runtime.config.tor import TorConfig
 from node.runtime.runtime import Runtime
 
 GONE_AFTER_S = 600.0  # lntor or its host being restarted is not worth two announcements to the whole network

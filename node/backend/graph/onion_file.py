@@ -3,9 +3,9 @@
 from functools import partial
 from pathlib import Path
 
+from node.config.addresses import join_address, kind_of, split_address
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
-from node.runtime.addresses import join_address, kind_of, split_address
 from node.runtime.runtime import Runtime
 from node.wire.addresses import encode_address
 

@@ -9,6 +9,7 @@ from node.backend.channels.channels import ChannelRecord
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import FEES, OWN_POLICIES, PolicyHistoryRow, PolicyOverrideRow
+from node.config.model import FeeConfig
 from node.payment import routing_policy
 from node.payment.relay import OutgoingChannel
 from node.payment.routing_policy import (
@@ -19,7 +20,6 @@ from node.payment.routing_policy import (
     RoutingFees,
     least_delta,
 )
-from node.runtime.config.model import FeeConfig
 from node.wire.ids import ChannelId, NodeId
 
 # The scope of an override: one channel, all channels with a peer, the node's default, or MAINTENANCE.

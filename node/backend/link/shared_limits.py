@@ -11,9 +11,9 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from node.config.limits import LimitsConfig
 from node.link import frames
 from node.link.messages import ONIONS, FrontendStatus, LimitShares
-from node.runtime.config.limits import LimitsConfig
 
 CAPABILITY = "shares"
 MIN_RATE = 1.0  # a second: nobody is shut out for ever

@@ -21,6 +21,7 @@ from node.backend.peers.switchboard import Switchboard
 from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.wait_table import WaitKind
 from node.channel.model import SAT, Channel, ChannelLifecycle, FulfillResolution
+from node.config.lsp import LspConfig
 from node.errors import Refused
 from node.payment import relay
 from node.payment.htlc import HtlcKey
@@ -28,7 +29,6 @@ from node.payment.lsps import lsps2
 from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderParams
 from node.payment.routing_policy import NO_FEES, PolicyOverride
 from node.runtime import logs
-from node.runtime.config.lsp import LspConfig
 from node.runtime.runtime import Runtime
 from node.wire.bolt4 import ExpiryTooSoon, FailureMessage, TemporaryChannelFailure, UnknownNextPeer
 from node.wire.ids import ChannelId

@@ -22,9 +22,9 @@ from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.channel import effects as fx
+from node.config.model import BackendConfig
 from node.payment import relay
 from node.payment.lsps.rpc import MESSAGE_TYPE
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.wire.bolt4 import FailureMessage, FinalIncorrectHtlcAmount, TemporaryChannelFailure
 from node.wire.ids import ChannelId

@@ -12,6 +12,7 @@ from node.backend.lsp.orders import LspOrderBook
 from node.backend.lsp.prepaid import PrepaidChannels
 from node.channel.model import SAT
 from node.channel.open_checks import LARGE_FUNDING_SAT
+from node.config.model import BackendConfig
 from node.crypto.hashes import hmac_sha256
 from node.payment.lsps import lsps1, lsps2, rpc
 from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderParams, PrepaidOrderParams
@@ -25,7 +26,6 @@ from node.payment.lsps.rpc import (
     params_of,
     time_text,
 )
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.wire.features import Feature
 

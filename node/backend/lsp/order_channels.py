@@ -20,11 +20,11 @@ from node.channel import events as ev
 from node.channel.feerates import for_close
 from node.channel.fundings import current, fundings
 from node.channel.model import ENDED, Channel, ChannelLifecycle, Funding
+from node.config.lsp import LspConfig
 from node.errors import Refused
 from node.payment.lsps.order import ChannelOrder, ChannelOrderState
 from node.payment.lsps.prices import max_funding_fee_sat
 from node.runtime import logs
-from node.runtime.config.lsp import LspConfig
 from node.runtime.runtime import Runtime
 from node.wire.features import Feature
 

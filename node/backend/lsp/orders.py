@@ -14,10 +14,10 @@ from node.backend.store.store import Store
 from node.backend.store.tables import LSP_ORDERS, LspOrderRow
 from node.channel.fundings import current, fundings
 from node.channel.model import Funding
+from node.config.lsp import LspConfig
 from node.payment.lsps.order import ChannelOrder, ChannelOrderState, PrepaidOrderParams
 from node.payment.lsps.rpc import LspsErrorCode, LspsRefused
 from node.runtime import logs
-from node.runtime.config.lsp import LspConfig
 from node.runtime.runtime import Runtime
 from node.runtime.token_bucket import TokenBucket
 from node.wire.ids import NodeId

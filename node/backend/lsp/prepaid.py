@@ -15,10 +15,10 @@ from node.backend.relay.htlcs import HtlcSwitch
 from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.fundings import on_funding
 from node.channel.model import STEADY
+from node.config.lsp import LspConfig
 from node.errors import ErrorCode, Refused
 from node.payment.lsps.order import ChannelOrder, ChannelOrderState, PrepaidOrderParams
 from node.runtime import logs
-from node.runtime.config.lsp import LspConfig
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 

@@ -13,13 +13,11 @@ from node.backend.members.standby_settings import standby_settings, standby_warn
 from node.backend.members.tokens import MAX_MEMBERS
 from node.backend.store.journal import Journal
 from node.backend.store.tables import JoinTokenRow, MemberRow
+from node.config.cluster import check_host, check_name
+from node.config.model import BackendConfig
 from node.crypto.hashes import sha256
 from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
-from node.runtime import logs
-from node.runtime.config.cluster import check_host, check_name
-from node.runtime.config.model import BackendConfig
-from node.runtime.http.https_port import HttpsRequest, HttpsResponse
-from node.runtime.membership.join_protocol import (
+from node.membership.join_protocol import (
     DEFAULT_PORTS,
     EncryptedBackup,
     JoinRequest,
@@ -31,6 +29,8 @@ from node.runtime.membership.join_protocol import (
     RenewResponse,
     Roster,
 )
+from node.runtime import logs
+from node.runtime.http.https_port import HttpsRequest, HttpsResponse
 from node.runtime.runtime import Runtime
 from node.runtime.tls.certificates import MemberRole, member_of, read_certificate, requested_key
 

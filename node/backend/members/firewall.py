@@ -9,7 +9,7 @@ from node.backend.members.networks import checked_network, normal_ip
 from node.backend.members.registry import MemberRegistry
 from node.backend.store.tables import MemberRow
 from node.errors import Invalid
-from node.runtime.membership.join_protocol import AllowedPort, MemberPorts
+from node.membership.join_protocol import AllowedPort, MemberPorts
 from node.runtime.tls.certificates import MemberRole
 
 MAX_NETWORKS = 64

@@ -18,22 +18,22 @@ from node.backend.members.tokens import JoinTokens
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, MemberRow
+from node.config.addresses import join_address, split_address
+from node.config.cluster import check_host
+from node.config.model import BackendConfig
 from node.crypto.keys import is_valid_point
 from node.errors import ErrorCode, Invalid, Misconfigured, Refused
-from node.runtime import logs
-from node.runtime.addresses import join_address, split_address
-from node.runtime.config.cluster import check_host
-from node.runtime.config.model import BackendConfig
-from node.runtime.diagnosis.disk import DiskSpace
-from node.runtime.diagnosis.host import HostMonitor
-from node.runtime.membership import files as member_files
-from node.runtime.membership.join_protocol import (
+from node.membership import files as member_files
+from node.membership.join_protocol import (
     DEFAULT_PORTS,
     BackendEntry,
     EncryptedBackup,
     FrontendEntry,
     Roster,
 )
+from node.runtime import logs
+from node.runtime.diagnosis.disk import DiskSpace
+from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.runtime import Runtime
 from node.runtime.tls.certificates import MemberIdentity, MemberRole, member_of, new_key, read_certificate
 from node.runtime.tls.mutual import MutualTls, load

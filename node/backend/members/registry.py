@@ -8,10 +8,10 @@ import msgspec
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import MEMBERS, REVOCATIONS, CertificateRevocationRow, MemberRow
+from node.config.addresses import join_address
 from node.errors import DoesNotExist, ErrorCode, Refused
+from node.membership.join_protocol import MemberPorts
 from node.runtime import logs
-from node.runtime.addresses import join_address
-from node.runtime.membership.join_protocol import MemberPorts
 from node.runtime.runtime import Runtime
 from node.runtime.tls.certificates import MemberIdentity, MemberRole
 

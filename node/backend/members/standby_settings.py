@@ -6,9 +6,9 @@ from urllib.parse import parse_qs, urlsplit
 
 import msgspec
 
-from node.runtime.addresses import join_address, split_address
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.scope import of_host
+from node.config.addresses import join_address, split_address
+from node.config.model import BackendConfig
+from node.config.scope import of_host
 
 OF_ONE_HOST = ("data_dir", "link", "admin", "cluster", "tls", "file_id")
 

@@ -8,7 +8,7 @@ from msgspec.structs import asdict, replace
 from node.backend.members.networks import is_same_ip
 from node.backend.store.tables import MemberRow
 from node.errors import ErrorCode, Refused
-from node.runtime.membership.join_protocol import MemberPorts
+from node.membership.join_protocol import MemberPorts
 from node.runtime.tls.certificates import MemberRole
 
 FIRST_UNPRIVILEGED = 1_024

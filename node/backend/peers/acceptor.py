@@ -16,9 +16,9 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
 from node.channel.model import Channel
+from node.config.admission import AdmissionConfig
 from node.errors import AlreadyDone, DoesNotExist, Refused
 from node.runtime import logs
-from node.runtime.config.admission import AdmissionConfig
 from node.runtime.runtime import Runtime
 from node.wire import bolt1, bolt2
 from node.wire.ids import ChannelId, NodeId

@@ -7,10 +7,10 @@ from node.backend.channels.channels import ChannelRegistry
 from node.backend.peers.placing import is_reached
 from node.backend.peers.seeds import SeedQuery, seed_queries
 from node.backend.peers.switchboard import Switchboard
+from node.config.model import BackendConfig
 from node.errors import Refused
 from node.inputs.text import printable
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig
 from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
 from node.wire.addresses import public_descriptor

@@ -12,11 +12,11 @@ from node.backend.store.store import Store
 from node.backend.store.tables import META, PEERS, PeerRow
 from node.backend.wait_table import WaitKind
 from node.channel.static_backup import needs_peer
+from node.config.addresses import Kind, join_address, kind_of
 from node.errors import ErrorCode, Refused
 from node.gossip.graph import NetworkGraph
 from node.gossip.raw import node_addresses
 from node.runtime import logs
-from node.runtime.addresses import Kind, join_address, kind_of
 from node.runtime.batched_iteration import BatchCursor
 from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime

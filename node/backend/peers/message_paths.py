@@ -9,12 +9,12 @@ from node.backend.link.session import Session
 from node.backend.peers.dialler import Dialler
 from node.backend.peers.switchboard import Switchboard
 from node.channel.model import STEADY, ChannelLifecycle
+from node.config.addresses import join_address, kind_of
 from node.errors import ErrorCode, Refused
 from node.gossip.graph import NetworkGraph
 from node.gossip.raw import node_addresses, node_features
 from node.pathfinding.message_routes import MessagePathSearch
 from node.pathfinding.topology import RoutingGraph
-from node.runtime.addresses import join_address, kind_of
 from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
 from node.runtime.token_bucket import TokenBucket

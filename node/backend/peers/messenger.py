@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from node.backend.link.session import Session
 from node.backend.peers.message_paths import OnionMessagePaths
 from node.backend.store.journal import Journal
+from node.config.limits import LimitsConfig
 from node.errors import ErrorCode, MalformedMessage, Refused
 from node.link import frames
 from node.link.messages import ONIONS
@@ -22,7 +23,6 @@ from node.payment.onion_messages import (
 )
 from node.payment.path_entry import MAX_OWN_HOPS, resolved, skip_own_hops
 from node.runtime import logs
-from node.runtime.config.limits import LimitsConfig
 from node.runtime.onion_budget import OnionMessageBudget, PeerTokenBuckets
 from node.runtime.runtime import Runtime
 from node.wire.blinding import BlindedPath

@@ -3,10 +3,10 @@
 from collections.abc import Iterable
 
 from node.backend.link.links import FrontendLink
+from node.config.addresses import Kind, kind_of
+from node.config.tor import TorConfig
 from node.errors import Refused
 from node.link.messages import OWN_PROXY, PROXIES, DialPolicy
-from node.runtime.addresses import Kind, kind_of
-from node.runtime.config.tor import TorConfig
 
 
 def dialling(tor: TorConfig) -> DialPolicy:

@@ -3,8 +3,8 @@
 from msgspec import Struct
 
 from node.backend.peers.placing import dialling
+from node.config.model import BackendConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 from node.runtime.socks import SocksProxy
 
 

@@ -31,9 +31,9 @@ from node.channel.static_backup import (
     rescan_height,
     unpack,
 )
+from node.config.model import BackendConfig
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.schema.backup import RecoveryProgress
 from node.wire.ids import NodeId

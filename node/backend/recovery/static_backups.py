@@ -28,12 +28,12 @@ from node.channel.static_backup import (
     pack_for_peer,
     unpack,
 )
+from node.config.backup import ChannelBackupConfig
 from node.crypto.hashes import sha256
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.backup_command import BackupCommand
 from node.runtime.batched_iteration import BatchCursor
-from node.runtime.config.backup import ChannelBackupConfig
 from node.runtime.runtime import Runtime
 from node.schema.status import BackupStatus
 from node.wire.bolt1 import PeerStorage

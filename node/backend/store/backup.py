@@ -3,8 +3,8 @@
 from pathlib import Path
 
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
+from node.config.model import BackendConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 from node.runtime.http.api_client import BackendUnreachable, api_of, backend_at
 
 TIMEOUT_S = 3_600.0

@@ -13,8 +13,8 @@ from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store
 from node.backend.store.tables import META, META_OF_KEY
 from node.backend.store.watermark import FILE
+from node.config.model import BackendConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 
 SQLITE, POSTGRES = "sqlite", "postgres"
 MOVED, HANDOVER = "moved", "handover"  # keys in `meta`; the value names one migration

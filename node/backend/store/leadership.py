@@ -12,15 +12,15 @@ from node.backend.store.lease import LeaderLease, refusal
 from node.backend.store.postgres_store import PostgresStore, is_transient_error, prepare
 from node.backend.store.standby_reports import StandbyReporter
 from node.backend.store.watermark import Watermark
+from node.config.model import BackendConfig
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
 from node.errors import Refused
+from node.membership.host_checks import StartCheck
+from node.membership.standby import CurrentLeader, OnWaiting, StandbyMonitor, has_other_backends
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.on_host import StartCheck
 from node.runtime.postgres import PostgresMisconfigured, text_of
 from node.runtime.runtime import Runtime
-from node.runtime.standby import CurrentLeader, OnWaiting, StandbyMonitor, has_other_backends
 from node.wire.ids import NodeId
 
 LANE = "lease"

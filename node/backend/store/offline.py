@@ -12,8 +12,8 @@ from node.backend.store import migrations
 from node.backend.store.sqlite_store import DATABASE, LOCK_TIMEOUT_S, SqliteStore
 from node.backend.store.tables import META
 from node.backend.store.watermark import FILE as WATERMARK
+from node.config.model import BackendConfig
 from node.errors import ErrorCode, Refused
-from node.runtime.config.model import BackendConfig
 from node.runtime.extras import pip_install
 from node.runtime.periodic_thread import since_boot_s
 

@@ -6,6 +6,7 @@ from contextlib import closing
 import psycopg
 
 from node.errors import Refused
+from node.membership.start_problem import StartProblem
 from node.runtime.postgres import (
     PostgresConnection,
     PostgresHosts,
@@ -13,7 +14,6 @@ from node.runtime.postgres import (
     PostgresSession,
     text_of,
 )
-from node.runtime.start_obstacle import StartProblem
 
 SESSION_ID = "pid || ' ' || extract(epoch FROM backend_start)"  # a pid alone is reused
 WHO = f"SELECT {SESSION_ID}, current_setting('fsync') FROM pg_stat_activity WHERE pid = pg_backend_pid()"  # noqa: S608 - constants

@@ -10,12 +10,9 @@ from msgspec.structs import replace
 
 from node.backend.store import identity
 from node.backend.store.lease import LeaderLease
-from node.errors import Refused
-from node.runtime.config.installation import file_of
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.on_host import HostChecks, StartCheck, backend_name
-from node.runtime.config.scope import ALIKE_ON_HOSTS, values_of, with_values
-from node.runtime.config.stored import (
+from node.config.model import BackendConfig
+from node.config.scope import ALIKE_ON_HOSTS, values_of, with_values
+from node.config.stored import (
     PROPOSAL,
     RECORD,
     REPORT_PREFIX,
@@ -24,6 +21,9 @@ from node.runtime.config.stored import (
     SettingsRecord,
     StandbyReport,
 )
+from node.errors import Refused
+from node.membership.host_checks import HostChecks, StartCheck, backend_name
+from node.membership.installation import file_of
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
 

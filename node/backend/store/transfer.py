@@ -17,8 +17,8 @@ from node.backend.store.sqlite_store import COMMITS, DATABASE, EPOCH, SqliteStor
 from node.backend.store.store import COPY, CommitPosition, Statements, Store
 from node.backend.store.tables import META, TABLES, Parameters, SqlTable
 from node.backend.store.watermark import Watermark
+from node.config.model import BackendConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 from node.runtime.periodic_thread import since_boot_s
 
 BATCH_ROWS = 1_000  # of one transaction; a row has at most some 100 kB

@@ -4,12 +4,12 @@ import asyncio
 
 from node.backend.peers.placing import dialling
 from node.backend.towers.records import TowerRecord
+from node.config.addresses import kind_of
+from node.config.model import BackendConfig
 from node.crypto.hashes import hkdf
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.peer.handshake import HandshakeInitiator
-from node.runtime.addresses import kind_of
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.runtime.socks import SocksProxy
 from node.runtime.tower_stream import TowerStream

@@ -18,10 +18,10 @@ from node.backend.towers.uploader import TowerUploader
 from node.bitcoin import justice
 from node.channel.model import Channel
 from node.channel.onchain.tower_kits import revoked_states
+from node.config.model import BackendConfig
 from node.crypto.xchacha import NONCE_SIZE
 from node.errors import DoesNotExist, ErrorCode, Refused
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 
 MAX_TOWERS, MAX_ADDRESSES = 16, 8

@@ -22,10 +22,10 @@ from node.backend.wait_table import WaitKind
 from node.backend.waits.channel_waits import channel_waits
 from node.backend.waits.waiting import PendingWait
 from node.channel.model import ENDED, ChannelLifecycle
+from node.config.model import BackendConfig
 from node.payment import receive
 from node.payment.lsps.order import ChannelOrderState
 from node.runtime.batched_iteration import in_batches
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 
 SUBJECTS_PER_YIELD = 1_000  # some milliseconds

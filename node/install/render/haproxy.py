@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 
+from node.config.addresses import join_address
 from node.errors import Refused
 from node.install.render.membership import (
     DeployedMember,
@@ -12,7 +13,6 @@ from node.install.render.membership import (
     port_of,
 )
 from node.install.templating import filled
-from node.runtime.addresses import join_address
 
 PEER_PORT = 9735
 METRICS_PORT = 8404

@@ -10,8 +10,8 @@ from typing import Annotated, NamedTuple
 import msgspec
 from msgspec import Meta, Struct
 
+from node.config.addresses import join_address, split_address
 from node.errors import Refused
-from node.runtime.addresses import join_address, split_address
 
 HOST = r"[A-Za-z0-9_:][A-Za-z0-9_.:-]{0,252}"
 Name = Annotated[str, Meta(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}\Z")]

@@ -10,7 +10,7 @@ from node.errors import Refused
 from node.install.render.haproxy import METRICS_PORT, PEER_PORT
 from node.install.render.membership import DeployedMember, Deployment, RenderedFiles, ports_of
 from node.install.templating import filled
-from node.runtime.membership import join_protocol
+from node.membership import join_protocol
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 SSH_PORT = 22

@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
+from node.config.addresses import join_address
 from node.errors import Refused
 from node.install.render.haproxy import METRICS_PORT, balancer_hosts
 from node.install.render.membership import Deployment, RenderedFiles, checked_address
 from node.install.templating import TEMPLATES, filled
-from node.runtime.addresses import join_address
 
 JOBS = {"lnnode-frontend": "frontend", "lnnode-backend": "backend", "lntor": "tor", "lnnode-tower": "tower"}
 ALERTMANAGER_PORT = 9093

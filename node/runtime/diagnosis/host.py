@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
-from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.config.tower import TowerConfig
+from node.config.model import BackendConfig, FrontendConfig
+from node.config.tower import TowerConfig
 from node.runtime.diagnosis.alarm import Alarm
 from node.runtime.diagnosis.clock import SteadyClock
 from node.runtime.diagnosis.disk import DiskSpace, disk_alarms, read_disks

@@ -6,6 +6,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
+from node.config.loading import ENVIRONMENT_PREFIX, load_backend
+from node.config.model import BackendConfig
 from node.errors import ErrorCode, Refused
 from node.inputs.yaml_files import read_yaml
 from node.rpc import blocking
@@ -13,8 +15,6 @@ from node.rpc.clocks import SET_THE_CLOCK, is_about_dates
 from node.rpc.errors import InvalidArgument, OutcomeUnknown, UnexpectedAnswer, Unreachable
 from node.rpc.failover import ApiEndpoints
 from node.rpc.protocol import ANSWER_S, ApiAccess
-from node.runtime.config.loading import ENVIRONMENT_PREFIX, load_backend
-from node.runtime.config.model import BackendConfig
 from node.runtime.periodic_thread import since_boot_s
 from node.schema.api import BlockingApi
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 from msgspec import Struct
 
-from node.runtime.addresses import split_address
-from node.runtime.config.cluster import AUTHORITY_FILE, MEMBER_FILE
+from node.config.addresses import split_address
+from node.config.cluster import AUTHORITY_FILE, MEMBER_FILE
 from node.runtime.private_files import stamps
 from node.runtime.tls.mutual import FORWARDING
 

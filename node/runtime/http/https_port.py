@@ -7,8 +7,8 @@ from typing import NamedTuple, cast
 
 import h11
 
+from node.config.addresses import split_address
 from node.errors import Refused
-from node.runtime.addresses import split_address
 from node.runtime.tls.certificates import MemberIdentity
 from node.runtime.tls.listener import Spawn, TlsListener, bind
 from node.runtime.tls.mutual import FORWARDING, MutualTls, peer_of

@@ -8,10 +8,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from node.config.addresses import join_address, split_address
 from node.errors import Refused
 from node.rpc.asgi import AsgiServer
 from node.runtime import logs
-from node.runtime.addresses import join_address, split_address
 from node.runtime.http.connection_limits import MAX_CALLERS, LimitedHttpProtocol
 from node.runtime.private_files import stamps
 from node.runtime.socket_files import binding

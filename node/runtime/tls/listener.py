@@ -8,9 +8,9 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any
 
+from node.config.addresses import join_address
 from node.errors import Refused
 from node.runtime import logs
-from node.runtime.addresses import join_address
 from node.runtime.tls.mutual import CertificateCheckProtocol, ProtocolFactory, TlsAuthenticator, explain
 
 HANDSHAKE_TIMEOUT_S = 5.0  # a member's takes milliseconds

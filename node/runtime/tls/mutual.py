@@ -15,10 +15,10 @@ from typing import Any, Protocol
 
 from cryptography import x509
 
+from node.config.model import TlsConfig
 from node.errors import Refused
 from node.rpc.clocks import SET_THE_CLOCK, is_about_dates
 from node.runtime import logs
-from node.runtime.config.model import TlsConfig
 from node.runtime.private_files import stamps
 from node.runtime.tls.certificates import (
     MemberIdentity,

@@ -17,12 +17,12 @@ from lnsim.scenario.graph_generator import REGTEST, generate, message_of, node_s
 from lnsim.scenario.model import GraphSpec
 from node.backend.backend import Backend
 from node.backend.store.sqlite_store import SqliteStore
+from node.config.model import BackendConfig, BitcoindConfig
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.gossip import raw as gossip
 from node.gossip.graph import ChannelAdded, ChannelUpdated, NetworkGraph
 from node.gossip.validation import GossipVerdict, check
-from node.runtime.config.model import BackendConfig, BitcoindConfig
 from node.runtime.runtime import SystemRuntime
 
 NOW_S = 1_790_000_123.0

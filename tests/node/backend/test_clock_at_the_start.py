@@ -3,8 +3,8 @@
 import pytest
 from backend_bench import START_S, Bench
 
+from node.config.model import BitcoindConfig
 from node.link.messages import Heartbeat
-from node.runtime.config.model import BitcoindConfig
 from node.runtime.diagnosis.clock import BLOCK_TIME_ERROR_S, SteadyClock
 from node.runtime.diagnosis.host import HostMonitor
 

@@ -25,9 +25,9 @@ from node.channel.model import ChannelLifecycle
 from node.channel.onchain.claim_witness import signed
 from node.channel.onchain.claims import anchor
 from node.channel.onchain.spends import SETTLED_BLOCKS
+from node.config.model import BitcoindConfig
 from node.crypto.hashes import sha256
 from node.feebump.planner.caps import MAX_NO_DEADLINE_FEE_SAT, NO_DEADLINE_BUDGET_PERCENT
-from node.runtime.config.model import BitcoindConfig
 
 pytestmark = [ON_BOTH_CHAINS, ON_BUILTIN]
 

@@ -15,8 +15,8 @@ from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import walletkit_pb2 as kit
 from node.backend.api.server import ApiServer
 from node.backend.peers.dialler import MAX_PAUSE_S
+from node.config.features import FeaturesConfig
 from node.link.messages import DialFailed, DialPeer, FrontendStatus, SessionTraffic
-from node.runtime.config.features import FeaturesConfig
 from node.runtime.http.server import HttpServer
 from node.wire.bolt2 import ACCOUNTABLE_TYPE
 

@@ -9,16 +9,12 @@ from waiting import until
 from node.backend.store.tables import META
 from node.channel import events as ev
 from node.channel.static_backup import unpack
-from node.errors import ErrorCode, Invalid, Refused
-from node.link.messages import REDIALS, DialPolicyChanged
-from node.runtime import seed_file
-from node.runtime.config import changes, scope
-from node.runtime.config.backup import ChannelBackupConfig
-from node.runtime.config.bitcoind import BitcoindConfig
-from node.runtime.config.installation import note_new_seed
-from node.runtime.config.model import FeeConfig
-from node.runtime.config.scope import LIVE
-from node.runtime.config.stored import (
+from node.config import changes, scope
+from node.config.backup import ChannelBackupConfig
+from node.config.bitcoind import BitcoindConfig
+from node.config.model import FeeConfig
+from node.config.scope import LIVE
+from node.config.stored import (
     BY_COMMAND,
     MAX_HISTORY,
     RECORD,
@@ -27,7 +23,11 @@ from node.runtime.config.stored import (
     SettingsHistoryEntry,
     SettingsRecord,
 )
-from node.runtime.config.unusual import USUAL, warnings_for
+from node.config.unusual_values import USUAL, warnings_for
+from node.errors import ErrorCode, Invalid, Refused
+from node.link.messages import REDIALS, DialPolicyChanged
+from node.membership.installation import note_new_seed
+from node.runtime import seed_file
 from node.wire.addresses import encode_address
 from node.wire.bolt7 import ChannelUpdate, NodeAnnouncement
 

@@ -10,12 +10,12 @@ from ports import free_port
 from typer.testing import CliRunner
 
 from node.cli import app
+from node.config.addresses import join_address
+from node.config.tor import TorConfig
 from node.doctor import backend as doctor_backend
 from node.doctor import tor as doctor_tor
 from node.doctor.checks import load_examined
 from node.doctor.finding import Severity
-from node.runtime.addresses import join_address
-from node.runtime.config.tor import TorConfig
 
 
 @pytest.fixture(autouse=True)

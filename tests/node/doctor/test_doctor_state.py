@@ -14,12 +14,12 @@ from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import CommitPosition
 from node.backend.store.tables import META
 from node.backend.store.watermark import Watermark
+from node.config.model import BackendConfig, BitcoindConfig
 from node.doctor import database as doctor_database
 from node.doctor import wallet as doctor_wallet
 from node.doctor.finding import Severity
 from node.doctor.state import node_id_of
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig, BitcoindConfig
 
 
 @pytest.fixture

@@ -12,11 +12,11 @@ from typer.testing import CliRunner
 from lnsim.chain.embedded import EmbeddedBitcoind
 from node.backend.start_checks import start_problems
 from node.cli import app
+from node.config.loading import load
+from node.config.model import BackendConfig
 from node.doctor.backend import chain
 from node.doctor.finding import Severity
 from node.install.seed import earlier_birthday
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig
 
 BAD, WARNING = Severity.BAD, Severity.WARNING
 

@@ -6,11 +6,11 @@ from typing import Any
 from scripted_backend import FEATURES
 
 from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP
+from node.config.model import FrontendConfig
 from node.frontend.connection import PeerConnection
 from node.frontend.frontend import Frontend
 from node.link import frames
 from node.link.messages import HandshakeEstablished, Welcome
-from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import SystemRuntime
 
 

@@ -6,14 +6,14 @@ from typing import Any
 from scripted_backend import FEATURES, PATIENCE_S, Heard, ScriptedBackend
 
 from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP
+from node.config.addresses import split_address
+from node.config.model import FrontendConfig
 from node.crypto.hashes import sha256
 from node.crypto.keys import public_key
 from node.frontend.frontend import Frontend
 from node.link.messages import PeerHasChannels, SessionReady
 from node.peer.connection import NoiseConnection
 from node.peer.handshake import HandshakeInitiator, HandshakeResponder
-from node.runtime.addresses import split_address
-from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import SystemRuntime
 from node.wire import bolt1
 from node.wire.codec import decode, encode, message_type

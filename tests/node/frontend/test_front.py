@@ -6,11 +6,11 @@ import pytest
 from noise_client import INIT, NoiseClient, Site
 
 from lnsim.scenario.graph_generator import REGTEST
+from node.config.addresses import split_address
+from node.config.model import NodeKeyConfig
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.link.messages import FrontendStatus, HandshakeStarted, LimitShares, LocalHandshakeDone, SessionReady
-from node.runtime.addresses import split_address
-from node.runtime.config.model import NodeKeyConfig
 from node.wire import bolt1, bolt7
 from node.wire.codec import decode, encode
 
@@ -181,8 +181,8 @@ async def test_another_nodes_key_ends_the_process(site: Site, tmp_path) -> None:
 
 @pytest.mark.parametrize("field", ["proxy_from", "limits_exempt"])
 def test_an_invalid_network_is_reported(field: str, tmp_path) -> None:
-    from node.runtime.config.loading import load
-    from node.runtime.config.model import FrontendConfig
+    from node.config.loading import load
+    from node.config.model import FrontendConfig
 
     path = tmp_path / "f.yaml"
     path.write_text(f"{field}: [10.0.0.0/40]")

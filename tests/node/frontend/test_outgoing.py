@@ -7,11 +7,11 @@ from noise_client import NoiseClient, Site
 from ports import free_port
 from socks_server import SocksServer, reply
 
+from node.config.addresses import split_address
+from node.config.model import FrontendConfig, NodeKeyConfig
 from node.frontend.frontend import Frontend
 from node.frontend.outgoing import OutboundConnector, tor_only_violation
 from node.link.messages import DialFailed, DialPolicy, DialPolicyChanged, FrontendStatus, Hello
-from node.runtime.addresses import split_address
-from node.runtime.config.model import FrontendConfig, NodeKeyConfig
 
 ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion:9735"
 ALL = ("ipv4", "ipv6", "dns", "onion", "proxy")

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from noise_client import Site
 
 from lnsim.scenario.graph_generator import REGTEST
+from node.config.addresses import split_address
 from node.frontend import frontend as frontend_module
 from node.frontend import query_replies as answering
 from node.frontend.admission import GossipReplyLimiter
@@ -16,7 +17,6 @@ from node.frontend.pending_handshakes import PendingHandshakes
 from node.frontend.query_replies import MAX_QUEUED, SLICE_BYTES, QueryReplyQueue
 from node.frontend.strangers import BURST, DEAR_COST, SITE_BURST, StrangerRateLimiter
 from node.link.messages import LimitShares, PeerHasChannels, SessionEnded
-from node.runtime.addresses import split_address
 from node.wire import bolt1, bolt2, bolt7
 from node.wire.bolt2 import OpenChannel
 from node.wire.bolt4 import OnionMessage

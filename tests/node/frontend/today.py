@@ -9,8 +9,8 @@ from noise_client import NoiseClient
 from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.scenario.graph_generator import TIMESTAMP
 from node.backend.backend import Backend
+from node.config.model import BackendConfig, FrontendConfig
 from node.frontend.frontend import Frontend
-from node.runtime.config.model import BackendConfig, FrontendConfig
 from node.standalone import open_store
 
 LINK = "unix:link.sock"

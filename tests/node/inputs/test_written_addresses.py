@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from node.config.loading import load
+from node.config.model import BackendConfig, StandaloneConfig
 from node.errors import Refused
 from node.inputs.addresses import parse_address
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, StandaloneConfig
 
 
 @pytest.mark.parametrize(

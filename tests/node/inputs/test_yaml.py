@@ -9,11 +9,11 @@ import lndapi.config
 import tor.config
 import tor.errors
 from lnsim.scenario.load import load as load_scenario
+from node.config.loading import load
+from node.config.model import BackendConfig
 from node.errors import Invalid, Refused
 from node.inputs.files import MAX_TEXT_BYTES
 from node.inputs.yaml_files import parse_yaml
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig
 
 REFUSED = (Refused, tor.errors.PermanentError)
 SAMPLES = {

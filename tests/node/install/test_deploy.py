@@ -10,7 +10,7 @@ import msgspec
 import pytest
 import yaml
 
-from node.runtime.config.model import BackendConfig, ConfigSection, FrontendConfig
+from node.config.model import BackendConfig, ConfigSection, FrontendConfig
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 

@@ -9,11 +9,11 @@ from missing import installed
 from msgspec.structs import replace
 from ports import HOST, free_port
 
+from node.config.balancer import BalancerConfig
+from node.config.cluster import ClusterConfig
 from node.errors import Refused
 from node.install.haproxy import HaproxyController
 from node.install.render.membership import DeployedMember
-from node.runtime.config.balancer import BalancerConfig
-from node.runtime.config.cluster import ClusterConfig
 
 
 @pytest.fixture

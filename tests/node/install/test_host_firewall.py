@@ -12,8 +12,8 @@ from missing import installed, missing
 from node.errors import Refused
 from node.install.firewall import HostFirewall
 from node.install.host import run
-from node.runtime.membership.files import keep_roster
-from node.runtime.membership.join_protocol import AllowedPort, Roster
+from node.membership.files import keep_roster
+from node.membership.join_protocol import AllowedPort, Roster
 
 
 def test_the_rules_follow_and_a_failure_leaves_the_last_ones(tmp_path):

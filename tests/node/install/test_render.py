@@ -13,12 +13,12 @@ from missing import installed, missing
 from typer.testing import CliRunner
 
 from node.cli import app
+from node.config.loading import load
+from node.config.model import BackendConfig, FrontendConfig
+from node.config.scope import named_in
 from node.errors import Refused
 from node.install import units
 from node.install.templating import TEMPLATES
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, FrontendConfig
-from node.runtime.config.scope import named_in
 
 
 def backend(name: str, host: str) -> dict:

@@ -4,7 +4,7 @@ import pytest
 from typer.testing import CliRunner
 
 from node.cli import app
-from node.runtime.config import default_files
+from node.config import default_files
 
 
 @pytest.fixture

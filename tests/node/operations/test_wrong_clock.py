@@ -6,12 +6,12 @@ import ssl
 
 import pytest
 
+from node.config.cluster import MEMBER_FILE
 from node.doctor.link import membership
 from node.errors import Refused
-from node.runtime.config.cluster import MEMBER_FILE
-from node.runtime.membership.files import keep_roster
-from node.runtime.membership.join_protocol import BackendEntry, Roster
-from node.runtime.membership.joining import sync
+from node.membership.files import keep_roster
+from node.membership.join_protocol import BackendEntry, Roster
+from node.membership.joining import sync
 from node.runtime.tls.certificates import MemberRole, issue, new_authority
 from tor.errors import TransientError
 from tor.joining import _context, _request

@@ -2,8 +2,8 @@
 
 import structlog
 
+from node.config.model import LogConfig
 from node.runtime import logs
-from node.runtime.config.model import LogConfig
 
 
 def test_temporary_logging_setup_is_restored():

@@ -6,9 +6,9 @@ import boto3
 import pytest
 from moto.server import ThreadedMotoServer
 
+from node.config.model import NodeKeyConfig
 from node.crypto.derivation import node_secret
 from node.errors import Refused
-from node.runtime.config.model import NodeKeyConfig
 from node.runtime.node_key import load
 
 KEY = bytes(range(1, 33))

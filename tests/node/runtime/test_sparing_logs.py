@@ -4,8 +4,8 @@ import json
 
 import structlog
 
+from node.config.model import LogConfig
 from node.runtime import logs
-from node.runtime.config.model import LogConfig
 
 
 def test_an_event_without_end_is_told_now_and_then(capsys) -> None:

@@ -8,15 +8,15 @@ import sys
 import pytest
 import structlog
 
+from node.config.model import LogConfig
 from node.runtime import logs
-from node.runtime.config.model import LogConfig
 
 LINES = 3_000  # of a kilobyte: more than a pipe and the queue hold
 PROGRAM = f"""
 import logging, os, sys
 from node.inputs import log_sink
 from node.runtime import logs
-from node.runtime.config.model import LogConfig
+from node.config.model import LogConfig
 logs.configure(LogConfig())
 for number in range({LINES}):
     logs.get("test").error("force_closed", number=number, text="x" * 1000)

@@ -13,11 +13,11 @@ from node.bitcoin import justice, scripts
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.justice import BLOB_SIZE, BlobType, JusticeInput, JusticeKit
 from node.bitcoin.transaction import TxIn, TxOut, parse, sighash, weight
+from node.config.tower import TowerConfig
 from node.crypto import keys as secp
 from node.crypto.xchacha import hchacha20
 from node.errors import MalformedMessage, Refused
 from node.peer.handshake import HandshakeInitiator
-from node.runtime.config.tower import TowerConfig
 from node.runtime.tower_stream import TowerStream
 from node.tower.sessions import TowerSessions, source_of
 from node.tower.store import TowerStore

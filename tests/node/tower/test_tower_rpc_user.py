@@ -11,8 +11,8 @@ from town import elapse
 
 from lnsim.peers.foreign.driver import find
 from lnsim.stages.world.loop import run
+from node.config.tower import TowerBitcoindConfig, TowerConfig
 from node.doctor import tower as doctor_tower
-from node.runtime.config.tower import TowerBitcoindConfig, TowerConfig
 from node.tower.bitcoind import RPC_CALLS
 
 GUIDE = (Path(__file__).parents[3] / "docs" / "operate" / "watchtowers.md").read_text()

@@ -27,9 +27,9 @@ from node.backend.chain.bitcoind.chain_client import ChainClient, Outpoint
 from node.backend.store import identity
 from node.backend.store.tables import CHANNELS
 from node.bitcoin.transaction import parse
+from node.config.model import BackendConfig, LogConfig
 from node.crypto.derivation import node_secret
 from node.runtime import gc_freeze, logs
-from node.runtime.config.model import BackendConfig, LogConfig
 from node.runtime.release import release
 from node.runtime.zmq_client import ZmqSubscriber
 from node.standalone import chain_client, open_store

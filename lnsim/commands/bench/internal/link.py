@@ -10,9 +10,9 @@ from lnsim.process.loop import new_runtime
 from lnsim.process.loop import run as run_loop
 from lnsim.process.process import READY_TIMEOUT_S
 from lnsim.process.spawn import SpawnedProcess
+from node.config.addresses import split_address
 from node.link import frames
 from node.link.flow import ReceiveWindow, SendWindow
-from node.runtime.addresses import split_address
 
 MESSAGE_SIZE = 200
 SESSION = 1

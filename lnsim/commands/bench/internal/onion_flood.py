@@ -10,10 +10,10 @@ from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.peers.peer_socket import PeerSocket
 from lnsim.process.api_client import calls
 from lnsim.run.context import RunContext
+from node.config.limits import LimitsConfig
 from node.errors import Refused
 from node.payment.onion_messages import build_message, path_over
 from node.peer.routing import ONION_MESSAGE
-from node.runtime.config.limits import LimitsConfig
 from node.wire import bolt1
 from node.wire.codec import decode, encode
 from node.wire.features import Feature, Features

@@ -32,9 +32,9 @@ from node.backend.towers.towers import TowerClient
 from node.backend.towers.uploader import SESSION_UPDATES
 from node.bitcoin.justice import BLOB_SIZE, HINT_SIZE, BlobType
 from node.channel.parameters import ChannelAcceptanceLimits
+from node.config.model import BackendConfig
 from node.crypto.keys import public_key
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 from node.tower.keys import load_secrets
 from node.tower.lookout import Lookout
 from node.tower.store import DATABASE, SEQUENCE_BITS, TowerStore

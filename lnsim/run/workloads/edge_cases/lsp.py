@@ -23,7 +23,7 @@ from lnsim.run.workloads.edge_cases.suite import (
 )
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB
-from node.runtime.config.lsp import LspConfig
+from node.config.lsp import LspConfig
 from node.schema.payments import PaymentOutcome
 
 SMALL_MSAT, LARGE_MSAT = (20_000_000, 30_000_000), (250_000_000, 350_000_000)  # of a first payment

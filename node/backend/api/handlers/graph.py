@@ -10,11 +10,11 @@ from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.graph.graph_events import GraphChannelEvent
 from node.backend.node import Node
+from node.config.addresses import join_address
 from node.errors import DoesNotExist, Invalid, MalformedMessage
 from node.gossip import raw as gossip
 from node.gossip.graph import AnnouncedChannel, AnnouncedNode
 from node.gossip.raw import node_addresses
-from node.runtime.addresses import join_address
 from node.schema.graph import (
     GraphChange,
     GraphChannel,

@@ -11,10 +11,10 @@ from node.backend.members.standby_settings import standby_warnings
 from node.backend.members.tokens import id_of, members_of
 from node.backend.node import Node
 from node.backend.store.tables import JoinTokenRow, MemberRow
+from node.config.addresses import split_address
 from node.errors import Invalid, Misconfigured
+from node.membership.join_protocol import JoinToken, TokenRole
 from node.runtime import logs
-from node.runtime.addresses import split_address
-from node.runtime.membership.join_protocol import JoinToken, TokenRole
 from node.schema.cluster import (
     AuthorityInfo,
     Balancers,

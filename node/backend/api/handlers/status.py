@@ -13,12 +13,12 @@ from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.cluster import frontend_info
 from node.backend.node import Node
 from node.backend.waits.monitor import TimedWait
+from node.config import changes, scope
+from node.config.addresses import is_loopback
+from node.config.stored import BY_COMMAND, BY_ROLLBACK
+from node.config.unusual_values import warnings_for
 from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
 from node.runtime import logs
-from node.runtime.addresses import is_loopback
-from node.runtime.config import changes, scope
-from node.runtime.config.stored import BY_COMMAND, BY_ROLLBACK
-from node.runtime.config.unusual import warnings_for
 from node.schema.call import Empty
 from node.schema.status import (
     AlarmInfo,

@@ -6,10 +6,10 @@ from node.backend.api import arguments
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.tower_alarms import tower_state
 from node.backend.towers.uploader import SESSION_UPDATES, TowerUploader
+from node.config.addresses import join_address
 from node.crypto.keys import is_valid_point
 from node.errors import Invalid
 from node.inputs.addresses import check_announceable, parse_address
-from node.runtime.addresses import join_address
 from node.schema.towers import TowerInfo, TowerSessionInfo, TowersInfo
 from node.wire.wtwire import DEFAULT_PORT
 

@@ -31,10 +31,10 @@ from node.backend.chain.bitcoind.monitor import BitcoindMonitor
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import ANSWER_S, BULK_ANSWER_S, MonitoredBitcoind, Question, Server
 from node.backend.chain.watch.block_follower import MAX_REORG
+from node.config.model import BackendConfig
 from node.crypto.hashes import hash256
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 
 MAX_HINTS = 10_000  # notifications beyond this are dropped, and polling makes up for them

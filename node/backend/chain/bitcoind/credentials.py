@@ -4,10 +4,10 @@ from pathlib import Path
 
 from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.backend.chain.bitcoind.rpc import Credentials
+from node.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
+from node.config.tower import TowerBitcoindConfig
 from node.errors import Misconfigured
 from node.inputs.files import decode_text
-from node.runtime.config.bitcoind import BitcoindConfig, BitcoindFallbackConfig
-from node.runtime.config.tower import TowerBitcoindConfig
 
 
 def credentials(

@@ -28,9 +28,9 @@ from node.backend.chain.watch.block_follower import MAX_REORG
 from node.backend.store.identity import CHAIN_HASHES
 from node.bitcoin.block_contents import mean_feerate_per_kw
 from node.bitcoin.headers import CONSENSUS, BlockHeader, HeaderTree
+from node.config.model import BackendConfig
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig
 
 MAX_POLL_S = 1.0  # whatever `poll_interval_s` says: ZMQ does not tell that a bitcoind is gone
 GRACE_S = 1.0  # for the one in use to get a new block too, which saves a switch and reading the block twice

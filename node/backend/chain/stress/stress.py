@@ -18,6 +18,7 @@ from node.backend.chain.wallet.reserve import AnchorReserve, reserve_for_channel
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel.model import Channel
 from node.channel.parameters import MIN_FEERATE_PER_KW
+from node.config.stress import StressConfig
 from node.errors import Refused
 from node.feebump.fee_inputs import net_sat
 from node.feebump.forecast import ForceCloseForecast, ForecastWallet, Work, forecast
@@ -27,7 +28,6 @@ from node.feebump.requests import exposure_of
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
 from node.runtime.batched_iteration import in_batches
-from node.runtime.config.stress import StressConfig
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 

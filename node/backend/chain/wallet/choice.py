@@ -19,9 +19,9 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, Parameters
 from node.bitcoin.block import Block, ChainTransaction
+from node.config.model import BackendConfig
 from node.errors import Misconfigured
 from node.runtime import logs
-from node.runtime.config.model import BackendConfig
 from node.runtime.runtime import Runtime
 from node.wallet.keys import Keychain
 from node.wallet.tracker import TrackedTx

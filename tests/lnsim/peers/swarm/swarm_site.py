@@ -9,11 +9,11 @@ from typing import Any
 from lnsim.commands.bench.fixtures.stub_backend import NODE_SECRET, StubBackend
 from lnsim.peers.swarm.swarm import LocalSwarm, SwarmConfig
 from lnsim.scenario.graph_generator import REGTEST, TIMESTAMP
+from node.config.model import FrontendConfig
 from node.crypto.keys import public_key
 from node.frontend.frontend import Frontend
 from node.peer.connection import NoiseConnection
 from node.peer.handshake import HandshakeResponder
-from node.runtime.config.model import FrontendConfig
 from node.runtime.runtime import SystemRuntime
 from node.wire import bolt1
 from node.wire.codec import encode, message_type

@@ -13,10 +13,10 @@ from lnsim.peers.swarm.misbehaviours import MisbehavingPeer, invented_funding
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.graph_generator import generate
 from node.backend.store.identity import CHAIN_HASHES
+from node.config.model import BackendConfig, ChannelConfig, StandaloneConfig
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.link.messages import SessionSettings
-from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
 from node.standalone import StandaloneNode
 from node.wire.bolt2 import OpenChannel
 from node.wire.codec import decode

@@ -11,7 +11,7 @@ from lnsim.peers.swarm.swarm import LocalSwarm, SwarmConfig
 from lnsim.scenario.graph_generator import REGTEST
 from lnsim.stages.world.loop import run
 from lnsim.stages.world.world import World
-from node.runtime.config.model import BackendConfig, StandaloneConfig
+from node.config.model import BackendConfig, StandaloneConfig
 from node.standalone import StandaloneNode
 
 pytestmark = pytest.mark.exploration

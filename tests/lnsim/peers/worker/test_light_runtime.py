@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from lnsim.peers.worker.light_runtime import LightRuntime, light_store
-from node.runtime.config.model import BackendConfig
+from node.config.model import BackendConfig
 
 LINK = "unix:/nowhere/link.sock"
 

@@ -4,9 +4,9 @@ from msgspec.structs import replace
 from world_line import elapse, on_a_line, views_id
 
 from node.backend.graph.announcer import REPEAT_NODE_AFTER_S
+from node.config.model import FeeConfig
 from node.gossip import raw as gossip
 from node.gossip.dedupe import ACCEPTED_FOR_S
-from node.runtime.config.model import FeeConfig
 
 DEAR = FeeConfig(base_msat=9_000, ppm=5_000)
 

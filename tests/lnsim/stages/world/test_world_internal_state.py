@@ -11,8 +11,8 @@ from lnsim.stages.world.checks.log_check import MAX_SAME, ErrorLogChecker
 from lnsim.stages.world.loop import run
 from lnsim.stages.world.stage import WorldStage
 from node.backend.store.tables import FORWARDS, NOT_FORWARDED, CircuitRow, FailedForwardRow
+from node.config.model import LogConfig
 from node.runtime import logs
-from node.runtime.config.model import LogConfig
 from node.wire.bolt4 import FeeInsufficient
 
 TOPOLOGY = Topology(

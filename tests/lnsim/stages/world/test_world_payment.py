@@ -10,7 +10,7 @@ import pytest
 from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.stages.world.loop import run
 from lnsim.stages.world.world import World
-from node.runtime.config.model import BackendConfig, ChannelConfig, StandaloneConfig
+from node.config.model import BackendConfig, ChannelConfig, StandaloneConfig
 from node.standalone import StandaloneNode
 
 pytestmark = pytest.mark.exploration

@@ -8,7 +8,7 @@ import pytest
 from node.backend.api.database_guard import database_deadline
 from node.backend.api.standby_api import StandbyApi
 from node.backend.store.store import StoreUnavailable
-from node.runtime.config.model import BackendConfig
+from node.config.model import BackendConfig
 from node.runtime.diagnosis.database import database_unavailable
 from node.runtime.runtime import SystemRuntime
 

@@ -18,9 +18,9 @@ from lnsim.chain.rpc import mempool
 from node.backend.api.server import ApiServer
 from node.bitcoin.addresses import address_of
 from node.bitcoin.transaction import parse
+from node.config.model import BitcoindConfig, LogConfig
 from node.crypto.hashes import sha256
 from node.runtime import logs
-from node.runtime.config.model import BitcoindConfig, LogConfig
 from node.runtime.http.server import HttpServer
 
 ADDRESS = address_of(ELSEWHERE, "regtest")

@@ -8,8 +8,8 @@ from few_commands import FewCommands
 
 from node.backend.api.commands import READS
 from node.backend.api.web_page import CONTROLS, WebPage
+from node.config.web import WebConfig, check_web
 from node.errors import Refused
-from node.runtime.config.web import WebConfig, check_web
 from node.runtime.http.server import HttpServer
 from node.schema.api import CALLS
 

@@ -6,8 +6,8 @@ import pytest
 
 from node.backend.api.leader_client import CannotForward, endpoint_of
 from node.backend.api.server import Rights
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.stored import LeaderApiInfo
+from node.config.model import BackendConfig
+from node.config.stored import LeaderApiInfo
 
 HERE = socket.gethostname()
 

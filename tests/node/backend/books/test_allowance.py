@@ -7,8 +7,8 @@ from backend_bench import Bench
 
 from node.backend.api.commands import Commands
 from node.backend.api.payer import AllowancePayer, Payer
+from node.config.allowance import AllowanceConfig
 from node.errors import AlreadyDone, Refused
-from node.runtime.config.allowance import AllowanceConfig
 
 BOB = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798"
 DAY_S = 86_400

@@ -20,8 +20,8 @@ from lnsim.scenario.workloads import BACKEND
 from lnsim.stages.world.cluster import WorldCluster, WorldEnvironment
 from lnsim.stages.world.loop import run
 from node.backend.books import segments
-from node.runtime.config.features import FeaturesConfig
-from node.runtime.config.model import BackendConfig, BitcoindConfig, ChannelConfig
+from node.config.features import FeaturesConfig
+from node.config.model import BackendConfig, BitcoindConfig, ChannelConfig
 from node.schema.routes import RouteHop
 
 DAY_S, YEAR_S = 86_400, 365 * 86_400

@@ -10,11 +10,11 @@ from node.backend.chain.chain_health import MAX_BLOCK_GAP_S
 from node.backend.metrics import gather
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.config.model import BitcoindConfig
 from node.crypto.failures import unwrap_failure
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.payment import invoice as bolt11
-from node.runtime.config.model import BitcoindConfig
 from node.runtime.metrics import registry
 from node.wire import bolt1, bolt2, codec
 from node.wire.bolt4 import HopPayload, PaymentData, TemporaryNodeFailure, encode_failure

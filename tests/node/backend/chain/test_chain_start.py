@@ -12,9 +12,9 @@ from node.backend.chain.bitcoind.chain_client import ChainUnavailable
 from node.backend.chain.chain_start import BitcoindStartupCheck
 from node.backend.health import readiness_problems
 from node.backend.store.identity import CHAIN_HASHES
+from node.config.features import FeaturesConfig
+from node.config.model import BackendConfig, BitcoindConfig
 from node.errors import Misconfigured, Refused
-from node.runtime.config.features import FeaturesConfig
-from node.runtime.config.model import BackendConfig, BitcoindConfig
 from node.standalone import chain_client
 from node.wire import bolt1
 

@@ -10,11 +10,11 @@ from node.backend.store.tables import PUBLIC_FUNDINGS
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import ChannelLifecycle
+from node.config.model import BitcoindConfig
 from node.crypto.hashes import sha256
 from node.doctor import backend as doctor_backend
 from node.errors import Refused
 from node.gossip.graph import ChannelAdded, ChannelRemoved
-from node.runtime.config.model import BitcoindConfig
 
 on_core = pytest.mark.parametrize("ledger", ["core"], indirect=True)
 on_embedded = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)

@@ -6,10 +6,10 @@ import struct
 import pytest
 
 from node.backend.store import identity
+from node.config.loading import load
+from node.config.model import BackendConfig
 from node.install.render.containers import RPC_PORTS
 from node.install.render.membership import NETWORKS
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig
 
 
 @pytest.mark.parametrize("network", NETWORKS)

@@ -10,8 +10,8 @@ from node.bitcoin.transaction import Transaction, TxIn, TxOut
 from node.channel import events as ev
 from node.channel.closing.model import ClosingFeerates
 from node.channel.closing.simple import begin_simple
+from node.config.model import ChannelConfig
 from node.crypto.hashes import sha256
-from node.runtime.config.model import ChannelConfig
 from node.wire import bolt1, bolt2, codec
 
 CONFIG = ChannelConfig(minimum_depth=1, max_pending_per_peer=2, max_pending=6)

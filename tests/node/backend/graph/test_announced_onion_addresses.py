@@ -13,12 +13,12 @@ from node.backend.api.commands import Commands
 from node.backend.books.idempotency import IdempotencyKeys
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.onion_addresses import CHANGE_EVERY_S, GONE_AFTER_S, MAX_CHANGES, MAX_ONIONS
+from node.config.model import BackendConfig
+from node.config.tor import TorConfig
 from node.crypto.keys import public_key
 from node.errors import Refused
 from node.gossip.raw import node_addresses, node_timestamp
 from node.gossip.validation import is_signed_by
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.tor import TorConfig
 from node.wire.addresses import decode_addresses
 from node.wire.codec import decode, encode
 from node.wire.features import Features

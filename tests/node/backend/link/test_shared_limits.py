@@ -6,10 +6,10 @@ import random
 import pytest
 
 from node.backend.link.shared_limits import SharedLimits
+from node.config.limits import LimitsConfig
 from node.frontend.onion_message_limiter import OnionMessageLimiter
 from node.link import frames
 from node.link.messages import ONIONS, FrontendStatus, LimitShares
-from node.runtime.config.limits import LimitsConfig
 
 LIMIT = 1_000
 CONFIG = LimitsConfig(handshakes=LIMIT, connections=LIMIT, connections_per_s=100, gossip_bytes_per_s=1_000)

@@ -17,12 +17,12 @@ from node.backend.lsp.order_channels import FORCE_CLOSE_BLOCKS
 from node.backend.payments.receiving import Sale
 from node.backend.store.tables import LspPurchaseRow
 from node.channel import events as ev
+from node.config.stress import StressConfig
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.operations.lsp import orders
 from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.lsps.rpc import scid_text
-from node.runtime.config.stress import StressConfig
 from node.schema.routes import RouteHop
 
 

@@ -7,9 +7,9 @@ from crash_points import BLOCKS, at_every_commit, open_channel
 from crash_world import PAY_TASK, World, copy
 from wallets import rpc
 
+from node.config.lsp import LspConfig
+from node.config.model import ChannelConfig
 from node.payment.lsps.rpc import Json
-from node.runtime.config.lsp import LspConfig
-from node.runtime.config.model import ChannelConfig
 
 pytestmark = pytest.mark.exploration
 

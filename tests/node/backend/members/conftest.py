@@ -6,7 +6,7 @@ from joined_cluster import JoinedCluster
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch):
-    monkeypatch.setattr("node.runtime.membership.join_protocol.SYNC_INTERVAL_S", 0.1)
+    monkeypatch.setattr("node.membership.join_protocol.SYNC_INTERVAL_S", 0.1)
     monkeypatch.setattr("node.backend.members.membership.UPKEEP_INTERVAL_S", 0.05)
 
 

@@ -10,11 +10,11 @@ from waiting import until
 from node.backend.api.member_alarms import member_alarms
 from node.doctor.link import membership
 from node.errors import ErrorCode
+from node.membership.files import read_member
+from node.membership.join_protocol import MemberPorts
+from node.membership.joining import sync
+from node.membership.sync import MemberSync
 from node.runtime.diagnosis.disk import DiskSpace
-from node.runtime.membership.files import read_member
-from node.runtime.membership.join_protocol import MemberPorts
-from node.runtime.membership.joining import sync
-from node.runtime.membership.sync import MemberSync
 from node.runtime.tls.certificates import MemberRole, issue, new_authority
 
 DAY_S = 86_400

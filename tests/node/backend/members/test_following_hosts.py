@@ -8,7 +8,7 @@ from joined_cluster import refusal
 from waiting import until
 
 from node.backend.api.member_alarms import member_alarms
-from node.runtime.membership import files, joining
+from node.membership import files, joining
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
 

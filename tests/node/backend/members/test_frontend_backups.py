@@ -13,8 +13,8 @@ from node.channel.static_backup import ChannelBackup, StaticBackup, unpack
 from node.crypto.keys import public_key
 from node.errors import ErrorCode, Invalid
 from node.install import frontend_backups
-from node.runtime.membership import backups, joining
-from node.runtime.membership.join_protocol import EncryptedBackup
+from node.membership import backups, joining
+from node.membership.join_protocol import EncryptedBackup
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
 

@@ -15,9 +15,9 @@ from lndapi.node import HandlerContext
 from lndapi.protos.watchtower_pb2 import GetInfoRequest
 from node.backend.api.server import ApiServer
 from node.backend.api.tower_alarms import tower_alarms
-from node.runtime.config.tower import TowerConfig
+from node.config.tower import TowerConfig
+from node.membership.joining import MemberPorts, join
 from node.runtime.http.server import HttpServer
-from node.runtime.membership.joining import MemberPorts, join
 from node.tower.tower import Tower
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]

@@ -19,12 +19,12 @@ from node.backend import metrics
 from node.backend.api.server import ApiServer
 from node.backend.members import tokens
 from node.backend.store.tables import MEMBERS, TOKENS
+from node.config.addresses import split_address
 from node.errors import ErrorCode, Refused
 from node.frontend.health import readiness_problems
-from node.runtime.addresses import split_address
+from node.membership import joining
+from node.membership.files import read_member, read_roster
 from node.runtime.http.server import HttpServer
-from node.runtime.membership import joining
-from node.runtime.membership.files import read_member, read_roster
 from node.runtime.tls import certificates
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]

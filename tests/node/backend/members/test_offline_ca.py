@@ -13,11 +13,11 @@ from typer.testing import CliRunner
 from waiting import until
 
 from node import certs
+from node.config.addresses import split_address
+from node.config.model import BackendConfig, FrontendConfig, TlsConfig
 from node.errors import Refused
-from node.runtime.addresses import split_address
-from node.runtime.config.model import BackendConfig, FrontendConfig, TlsConfig
+from node.membership.standby import StandbyMonitor
 from node.runtime.http.server import HttpServer
-from node.runtime.standby import StandbyMonitor
 from node.runtime.tls import mutual as tls
 from node.runtime.tls.certificates import MemberRole
 
@@ -120,8 +120,8 @@ async def test_a_proxy_header_on_the_wrong_port_is_logged(cluster, header):
 
 
 async def test_a_standby_does_not_wait_with_a_certificate_that_cannot_lead(cluster, ca, monkeypatch):
-    monkeypatch.setattr("node.runtime.membership.join_protocol.SYNC_INTERVAL_S", 0.02)
-    monkeypatch.setattr("node.runtime.standby.UNUSABLE_GRACE_S", 0.0)
+    monkeypatch.setattr("node.membership.join_protocol.SYNC_INTERVAL_S", 0.02)
+    monkeypatch.setattr("node.membership.standby.UNUSABLE_GRACE_S", 0.0)
     with pytest.raises(Refused, match="is that of a frontend"):
         StandbyMonitor(BackendConfig(tls=TlsConfig(**ca.files("f1"))), cluster.runtime)
     ca.run("issue", "second", "--role", "backend")

@@ -10,7 +10,7 @@ from waiting import until
 from node.backend.api.member_alarms import member_alarms
 from node.backend.store.tables import MEMBERS
 from node.errors import ErrorCode
-from node.runtime.membership import joining
+from node.membership import joining
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
 

@@ -6,8 +6,8 @@ import pytest
 from joined_cluster import refusal, until
 from settings_site import Host, SettingsSite
 
+from node.config import scope
 from node.errors import ErrorCode, Invalid, Misconfigured, Refused
-from node.runtime.config import scope
 
 pytestmark = [pytest.mark.usefixtures("tls_leftovers"), pytest.mark.filterwarnings("ignore::ResourceWarning")]
 

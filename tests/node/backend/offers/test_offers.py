@@ -13,13 +13,13 @@ from node.backend.api.commands import Commands
 from node.backend.api.payer import AllowancePayer
 from node.backend.offers.exchanges import RESEND_S
 from node.backend.store.tables import TABLES
+from node.config.model import FrontendConfig
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Invalid, Refused
 from node.frontend.frontend import Frontend
 from node.operations import daily, offers
 from node.payment.bolt12 import invoice_error, offer, pasted, request, text
 from node.payment.onion_messages import path_over
-from node.runtime.config.model import FrontendConfig
 from node.wire.bolt12 import INVOICE, INVOICE_ERROR, INVOICE_REQUEST
 from node.wire.features import Feature, Features
 

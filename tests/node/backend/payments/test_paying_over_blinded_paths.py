@@ -4,11 +4,11 @@ import pytest
 from diamond import on_diamond
 from msgspec.structs import replace
 
+from node.config.model import StandaloneConfig
 from node.crypto.keys import public_key
 from node.errors import AlreadyDone, Refused
 from node.payment import invoice
 from node.payment.payment_path import BlindedPaymentPath
-from node.runtime.config.model import StandaloneConfig
 from node.standalone import StandaloneNode
 from node.wire.features import Features
 

@@ -11,9 +11,9 @@ from ports import HOST, free_port
 from lnsim.chain.server import ChainServer, ChainServerOptions
 from lnsim.process.waiting import wait_until
 from node.backend.peers.seeds import PUBLIC_SIGNET_CHALLENGE, is_public_chain, seed_queries
+from node.config.loading import checked
+from node.config.model import BackendConfig, BitcoindConfig, StandaloneConfig
 from node.errors import Refused
-from node.runtime.config.loading import checked
-from node.runtime.config.model import BackendConfig, BitcoindConfig, StandaloneConfig
 from node.runtime.runtime import SystemRuntime
 from node.standalone import StandaloneNode
 

@@ -5,10 +5,10 @@ from dual_pair import DualPair
 from interactive_pair import ALICE
 from msgspec.structs import replace
 
+from node.config.features import FeaturesConfig
 from node.errors import Refused
 from node.frontend.strangers import StrangerRateLimiter
 from node.link import messages as lm
-from node.runtime.config.features import FeaturesConfig
 from node.wire import bolt2, codec
 from node.wire.features import Feature, Features
 

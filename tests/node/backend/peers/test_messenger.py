@@ -5,6 +5,8 @@ from msgspec.structs import replace
 from world_line import NAMES, elapse, on_a_line
 
 from node.backend.peers import message_paths, messenger
+from node.config.limits import LimitsConfig
+from node.config.model import FrontendConfig
 from node.crypto.keys import public_key
 from node.errors import ErrorCode, Refused
 from node.frontend.connection import PauseReason, PeerConnection
@@ -13,8 +15,6 @@ from node.frontend.onion_message_limiter import MAX_AHEAD_BYTES
 from node.link.messages import ONIONS
 from node.payment.blinded_path import make_path
 from node.payment.onion_messages import build_message, path_over
-from node.runtime.config.limits import LimitsConfig
-from node.runtime.config.model import FrontendConfig
 from node.wire.blinding import EncryptedData, sciddir
 from node.wire.bolt4 import OnionMessage
 

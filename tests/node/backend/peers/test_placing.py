@@ -6,9 +6,9 @@ import pytest
 
 from node.backend.graph.graph_ages import GraphLagTracker
 from node.backend.peers.placing import choose_frontend, dialling, is_reached
+from node.config.tor import TorConfig
 from node.errors import Refused
 from node.link.messages import OWN_PROXY, PROXIES, DialPolicy
-from node.runtime.config.tor import TorConfig
 
 NEW = ("ipv4", "ipv6", "dns", "onion", PROXIES)  # what a frontend of this release says by default
 ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion:9735"

@@ -13,8 +13,8 @@ from node.backend.store.identity import backup_secret
 from node.backend.store.store import StoreUnavailable
 from node.channel.model import ChannelLifecycle
 from node.channel.static_backup import MAX_BLOB_SIZE, pack, unpack
+from node.config.backup import ChannelBackupConfig
 from node.errors import Refused
-from node.runtime.config.backup import ChannelBackupConfig
 from node.wire.bolt1 import PeerStorage, PeerStorageRetrieval
 from node.wire.bolt2 import ChannelReestablish
 from node.wire.codec import Message, encode

@@ -11,8 +11,8 @@ from node.channel import deadlines
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import ChannelLifecycle
+from node.config.model import FeeConfig
 from node.crypto.hashes import sha256
-from node.runtime.config.model import FeeConfig
 from node.wire.bolt4 import HopPayload
 
 

@@ -14,8 +14,8 @@ from node.backend.store.backup import take
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import COPY
 from node.backend.store.tables import META
+from node.config.model import BackendConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 from node.runtime.http.server import HttpServer
 
 LNNODE = Path(sys.executable).with_name("lnnode")

@@ -19,8 +19,8 @@ from node.backend.store.store import SCHEMA
 from node.backend.store.tables import GOSSIP, META, TABLES
 from node.backend.store.watermark import FILE, Watermark
 from node.channel.model import ChannelLifecycle
+from node.config.model import BackendConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
 
 
 class KilledError(Exception):

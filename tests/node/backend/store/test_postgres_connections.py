@@ -25,11 +25,11 @@ from node.backend.store import lease as leases
 from node.backend.store.postgres_session import POOLED, database_problems
 from node.backend.store.postgres_store import prepare
 from node.backend.store.store import SCHEMA_VERSION, StoreUnavailable
+from node.config.model import BackendConfig
 from node.doctor import database as doctor_database
 from node.doctor.finding import Severity
 from node.errors import Refused
 from node.runtime import postgres as connections
-from node.runtime.config.model import BackendConfig
 from node.runtime.postgres_url import hosts_of
 
 WAITING = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'"

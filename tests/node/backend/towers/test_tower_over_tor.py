@@ -8,11 +8,11 @@ from lnsim.process.loop import new_runtime
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.towers.dialler import TowerDialler
 from node.backend.towers.records import TowerRecord
+from node.config.model import BackendConfig
+from node.config.tor import TorConfig
+from node.config.tower import TowerConfig
+from node.config.towers import TowersConfig
 from node.errors import Refused
-from node.runtime.config.model import BackendConfig
-from node.runtime.config.tor import TorConfig
-from node.runtime.config.tower import TowerConfig
-from node.runtime.config.towers import TowersConfig
 from node.tower.tower import Tower
 
 ONION = f"{'a' * 56}.onion"

@@ -11,9 +11,9 @@ from starlette.routing import Route
 from typer.testing import CliRunner
 
 from node import certs
+from node.config.loading import load
+from node.config.model import BackendConfig, TlsConfig
 from node.errors import Refused
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, TlsConfig
 from node.runtime.http.api_client import ApiAccess, BackendUnreachable, api_of, call
 from node.runtime.http.server import HttpServer
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from node.runtime.addresses import split_address
+from node.config.addresses import split_address
 from node.runtime.http import connection_limits as http_callers
 from node.runtime.http.server import HttpServer
 

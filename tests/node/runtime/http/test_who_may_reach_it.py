@@ -7,10 +7,10 @@ from pathlib import Path
 import pytest
 import uvloop
 
+from node.config.addresses import split_address
+from node.config.loading import load
+from node.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 from node.errors import Refused
-from node.runtime.addresses import split_address
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import SystemRuntime
 

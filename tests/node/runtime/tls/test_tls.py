@@ -16,10 +16,10 @@ from structlog.testing import capture_logs
 from typer.testing import CliRunner
 
 from node import certs
+from node.config.addresses import split_address
+from node.config.loading import load
+from node.config.model import BackendConfig, FrontendConfig, TlsConfig
 from node.errors import Refused
-from node.runtime.addresses import split_address
-from node.runtime.config.loading import load
-from node.runtime.config.model import BackendConfig, FrontendConfig, TlsConfig
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import SystemRuntime
 from node.runtime.tls import certificates as made

@@ -26,7 +26,7 @@ from node.backend.chain.watch.block_follower import BlockFollower, DisconnectedB
 from node.bitcoin.block import parse_block, parse_transaction, serialize_transaction
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import TxIn, TxOut
-from node.runtime.config.model import BackendConfig
+from node.config.model import BackendConfig
 
 TICK_S = 0.05
 ANYONES = p2wsh(b"\x51")

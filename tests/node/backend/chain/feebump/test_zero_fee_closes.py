@@ -18,10 +18,10 @@ from node.bitcoin.scripts import PAY_TO_ANCHOR
 from node.bitcoin.transaction import TxOut, txid_of
 from node.channel import events as ev
 from node.channel.commitments import published
+from node.config.features import FeaturesConfig
 from node.crypto.hashes import sha256
 from node.errors import Refused
 from node.operations.daily import open_channel
-from node.runtime.config.features import FeaturesConfig
 from node.schema.opening import ChannelRequest
 
 pytestmark = ON_BUILTIN

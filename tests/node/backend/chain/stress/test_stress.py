@@ -15,10 +15,10 @@ from node.backend.chain.stress import stress as monitor
 from node.bitcoin.transaction import parse
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.config.stress import StressConfig
 from node.crypto.hashes import sha256
 from node.errors import DoesNotExist, Invalid, Refused
 from node.operations.stress import stress
-from node.runtime.config.stress import StressConfig
 from node.wire.features import ChannelType
 
 EMBEDDED = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)

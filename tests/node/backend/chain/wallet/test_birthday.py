@@ -4,7 +4,7 @@ import pytest
 from backend_bench import START_S, Bench, ask
 
 from lnsim.chain.embedded import EmbeddedBitcoind
-from node.runtime.config.wallet import WalletConfig
+from node.config.wallet import WalletConfig
 
 DAY_S = 86_400
 FIRST_S = int(START_S) - 20 * DAY_S

@@ -14,9 +14,9 @@ from node.backend.chain.wallet import scanner
 from node.backend.chain.wallet.choice import kind_of, stored_kind
 from node.backend.store.tables import WALLET_TRANSACTIONS
 from node.bitcoin.transaction import parse
+from node.config.model import BackendConfig, BitcoindConfig
+from node.config.wallet import WalletConfig
 from node.errors import AlreadyDone, Invalid, Misconfigured, Refused
-from node.runtime.config.model import BackendConfig, BitcoindConfig
-from node.runtime.config.wallet import WalletConfig
 from node.wallet.addresses import CHANGE_WINDOW
 from node.wallet.keys import KeyPath
 

@@ -10,9 +10,9 @@ from node.backend.chain.bitcoind.client import BitcoindClient
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.bitcoin.block import parse_transaction, serialize_transaction
 from node.bitcoin.transaction import TxIn, TxOut, parse
+from node.config.wallet import WalletConfig
 from node.crypto.hashes import sha256
 from node.errors import Refused
-from node.runtime.config.wallet import WalletConfig
 from node.wallet.keys import KeyPath
 
 pytestmark = [ONLY_BUILTIN, pytest.mark.parametrize("ledger", ["embedded"], indirect=True)]

@@ -8,8 +8,8 @@ from fee_bump_steps import EMBEDDED, mempool, texts_of_alarms, two_channels, unt
 from node.channel import events as ev
 from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.feerates import for_close
+from node.config.model import BitcoindConfig
 from node.errors import Refused
-from node.runtime.config.model import BitcoindConfig
 
 NO_WALLET, WHICH_WALLET, MISC_ERROR = -18, -19, -1
 WALLET_CALLS = (

@@ -1,1 +1,0 @@
-"""A member's side of joining a cluster and following its membership."""
