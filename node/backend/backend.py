@@ -10,7 +10,6 @@ from node.backend.api.alarm_reporter import AlarmReporter
 from node.backend.api.commands import Commands
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.chain_health import MAX_TIP_AGE_S, download_matters
 from node.backend.chain.chain_start import BitcoindStartupCheck, BitcoindStartupInfo, max_gap_s
 from node.backend.chain.watch import trail
 from node.backend.chain.watch.chain_watcher import ChainNotifications
@@ -27,6 +26,7 @@ from node.backend.store.journal import MAX_UNREACHABLE_S
 from node.backend.store.store import COPY, Store
 from node.backend.store.tables import LIVE_CHANNELS
 from node.backend.store.watermark import WARNING, Watermark
+from node.chain.sync_health import MAX_TIP_AGE_S, download_matters
 from node.config.model import BackendConfig
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key

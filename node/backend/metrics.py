@@ -12,12 +12,12 @@ from node.backend.api.handlers.lsp import state_of
 from node.backend.api.member_alarms import member_host_alarms
 from node.backend.api.tower_alarms import tower_state
 from node.backend.backend import Backend
-from node.backend.chain.bitcoind.failover import STANDINGS
-from node.backend.chain.chain_health import CAUSES
 from node.backend.health import readiness_problems
-from node.backend.wait_table import WaitKind
+from node.chain.failover import STANDINGS
+from node.chain.sync_health import CAUSES
 from node.runtime.diagnosis.alarm import Subject
 from node.runtime.metrics import certificate_expiry, counter, counters, gauge, gauges, histogram
+from node.waits.wait_table import WaitKind
 
 Rows = list[tuple[tuple[str, ...], float]]
 

@@ -11,7 +11,6 @@ from node.backend.api.server import AllowanceAccess, ApiServer
 from node.backend.api.standby_api import StandbyApi
 from node.backend.api.web_page import WebPage
 from node.backend.backend import Backend
-from node.backend.wait_table import WaitKind
 from node.config.model import BackendConfig
 from node.errors import Refused
 from node.inputs.addresses import check_address
@@ -22,6 +21,7 @@ from node.runtime.diagnosis.alarm import readiness
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import Runtime
 from node.runtime.socket_files import is_listened_on
+from node.waits.wait_table import WaitKind
 
 START_ALARM_S = WaitKind.BITCOIND_START.row.alarm.s
 

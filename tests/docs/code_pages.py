@@ -51,7 +51,10 @@ def layers() -> str:
     columns = {each["containers"][0]: each["layers"] for each in contracts if "containers" in each}
     rows = zip_longest(*columns.values(), fillvalue="")
     head = tuple(f"In `{name}`" for name in columns)
-    return table(head, (tuple(codes(layer.replace("|", " ").split()) for layer in row) for row in rows))
+    return table(
+        head,
+        (tuple(codes(layer.replace("|", " ").replace(":", " ").split()) for layer in row) for row in rows),
+    )
 
 
 def decisions() -> str:

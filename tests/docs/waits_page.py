@@ -3,7 +3,7 @@
 from markup import page, table
 
 from node.backend.api.wait_alarms import MAX_ALARMS
-from node.backend.wait_table import MAX_BACKOFF, WaitKind, WaitLimit
+from node.waits.wait_table import MAX_BACKOFF, WaitKind, WaitLimit
 
 HEAD = f"""
 Every state in which a channel, payment, order, dial or sync waits for somebody else has a deadline, an action and an

@@ -8,9 +8,9 @@ from typing import get_args, get_origin, get_type_hints
 from msgspec import NODEFAULT, Struct
 from msgspec.structs import fields
 
+from node.accounting.observation import Run
+from node.accounting.outages import PeerHistory
 from node.backend.books.allowance import DailySpend
-from node.backend.books.observation import Run
-from node.backend.books.outages import PeerHistory
 from node.backend.chain.wallet.bump_inputs import BumpInput
 from node.backend.chain.wallet.fundings import UtxoLockRecord
 from node.backend.chain.wallet.health import LastWalletAddress

@@ -7,7 +7,7 @@ from lnsim.run.context import RepeatingRunner
 from lnsim.run.host import host_of
 from lnsim.scenario.stage import chain_of
 from lnsim.scenario.workloads import SkipTime
-from node.backend.chain.chain_health import BLOCK_INTERVAL_S
+from node.chain.sync_health import BLOCK_INTERVAL_S
 
 TIMEOUT_S = 120.0
 POLL_S = 0.5

@@ -63,10 +63,10 @@ from lnsim.stages.world.tower import WorldTower
 from lnsim.stages.world.work import steps_during
 from lnsim.stages.world.world import World
 from node.backend.backend import Backend
-from node.backend.chain.chain_health import MAX_BLOCK_GAP_S
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store
+from node.chain.sync_health import MAX_BLOCK_GAP_S
 from node.config.dual_funding import DualFundingConfig
 from node.config.features import FeaturesConfig
 from node.config.model import (

@@ -5,13 +5,13 @@ from collections.abc import Iterator
 from node.backend.api.formats import format_scid
 from node.backend.chain.wallet.fundings import outpoint_text
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
-from node.backend.waits.channel_waits import channel_waits
 from node.bitcoin.transaction import txid_of
 from node.channel.balance import is_close_confirmed, owned_msat
 from node.channel.interactive.model import SharedTransaction
 from node.channel.limits import receivable_msat, spendable_msat
 from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity
 from node.schema.channels import ChannelInfo, PendingSplice
+from node.waits.channel_waits import channel_waits
 
 COOPERATIVE = frozenset({ChannelLifecycle.SHUTTING_DOWN, ChannelLifecycle.NEGOTIATING})
 

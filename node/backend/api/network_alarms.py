@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 from node.backend.api.cause_alarms import ChainUnreachable, NoFrontend
 from node.backend.node import Node
-from node.backend.wait_table import WaitLimit
 from node.runtime.diagnosis.alarm import Alarm, Subject
 from node.runtime.diagnosis.database import CANNOT_COMMIT
+from node.waits.wait_table import WaitLimit
 
 NO_PEERS_S, REGTEST_NO_PEERS_S = 60.0, 1_800.0
 UNVERIFIED_S = 60.0  # bitcoind restarts in less

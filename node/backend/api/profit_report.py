@@ -3,12 +3,13 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
+from node.accounting import outages
+from node.accounting.observation import Span
+from node.accounting.outages import Uptime
 from node.backend.api.channel_state import channel_state
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.graph import alias_of
-from node.backend.books import capital, outages
-from node.backend.books.observation import Span
-from node.backend.books.outages import Uptime
+from node.backend.books import capital
 from node.backend.books.profit import MIN_YIELD_S, UNATTRIBUTED, ProfitTally, yield_ppm
 from node.backend.node import Node
 from node.backend.peers.uptime import ChannelSpan

@@ -7,12 +7,12 @@ from node.backend.api.cause_alarms import NoFrontend
 from node.backend.api.handlers.graph import alias_of
 from node.backend.books.totals import DAY_S
 from node.backend.node import Node
-from node.backend.wait_table import WaitKind, WaitLimit
 from node.backend.waits.monitor import TimedWait
 from node.channel.model import ENDED, SAT
 from node.inputs.text import quoted
 from node.runtime.diagnosis.alarm import Alarm, Subject
 from node.runtime.diagnosis.database import CANNOT_COMMIT
+from node.waits.wait_table import WaitKind, WaitLimit
 from node.wire.ids import NodeId
 
 MAX_ALARMS = 5  # of one kind of wait; the others are counted

@@ -2,7 +2,7 @@
 
 import math
 
-from node.backend.books.observation import Span
+from node.accounting.observation import Span
 from node.backend.store.tables import BalanceSampleRow
 
 HOUR_S = 3_600

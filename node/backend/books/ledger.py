@@ -8,8 +8,8 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from node.backend.books.closes import OUTPUTS, LimboOutput, Outpoint, close
-from node.backend.books.entries import LedgerEntryKind, OnChainEntry, distinct
+from node.accounting.closes import OUTPUTS, LimboOutput, Outpoint, close
+from node.accounting.entries import LedgerEntryKind, OnChainEntry, distinct
 from node.backend.books.splices import SpliceRecord, splice_record
 from node.bitcoin.scripts import anchor
 from node.bitcoin.wallet_transaction import WalletTransaction

@@ -14,14 +14,14 @@ from node.backend.chain.bitcoind.chain_client import (
     CredentialsRefused,
 )
 from node.backend.chain.bitcoind.rpc import NO_SUCH_METHOD, NO_SUCH_WALLET
-from node.backend.chain.chain_health import MAX_BEHIND, MAX_BLOCK_GAP_S, download_matters
 from node.backend.chain.wallet.health import WHICH_WALLET
 from node.backend.store.identity import CHAIN_HASHES
-from node.backend.wait_table import WaitKind
+from node.chain.sync_health import MAX_BEHIND, MAX_BLOCK_GAP_S, download_matters
 from node.config.model import BackendConfig
 from node.errors import Misconfigured, Refused
 from node.membership.start_problem import StartProblem
 from node.runtime import logs
+from node.waits.wait_table import WaitKind
 
 RETRY_S = WaitKind.BITCOIND_START.deadline.s
 LOG_EVERY = 60  # tries between two log lines about the wait

@@ -12,7 +12,7 @@ from node.backend.chain.bitcoind.chain_client import (
     ChainUnavailable,
     FundedTransaction,
 )
-from node.backend.chain.chain_health import STALLED, ChainHealth
+from node.backend.chain.chain_health import ChainHealth
 from node.backend.chain.chain_start import (
     BitcoindStartupInfo,
     check_blocks_only,
@@ -52,6 +52,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
 from node.bitcoin.transaction import TxOut, txid_of
+from node.chain.sync_health import STALLED
 from node.channel import events as ev
 from node.channel.dual.attempts import ask_wallet
 from node.channel.feerates import for_opening

@@ -11,7 +11,6 @@ from node.backend.chain.channels_on_chain import ChainService
 from node.backend.channels.batch import FundingTxOptions
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.channels.openings import ChannelOpener
-from node.backend.wait_table import WaitKind
 from node.bitcoin.transaction import TxOut
 from node.channel import effects as fx
 from node.channel import events as ev
@@ -23,6 +22,7 @@ from node.channel.splicing.quiescence import may_last
 from node.channel.splicing.requests import check_start, check_state, pending_label, replaced
 from node.errors import ErrorCode, Invalid, Refused
 from node.runtime.runtime import Runtime
+from node.waits.wait_table import WaitKind
 
 QUIESCENCE_S = WaitKind.QUIESCENCE.deadline.s
 SLOW_SPLICE_S = WaitKind.SLOW_SPLICE.deadline.s

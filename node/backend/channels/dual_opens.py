@@ -1,12 +1,12 @@
 """The backend's side of dual-funded opens: the policy for our contribution to a peer's, and the deadlines."""
 
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
-from node.backend.wait_table import DUAL_FUNDING_S, HOUR_S, STORED_DUAL_FUNDING_S
 from node.channel import events as ev
 from node.channel.dual.model import FundingParams
 from node.channel.model import ENDED
 from node.config.dual_funding import DualFundingConfig
 from node.runtime.runtime import Runtime
+from node.waits.wait_table import DUAL_FUNDING_S, HOUR_S, STORED_DUAL_FUNDING_S
 from node.wire import bolt2
 from node.wire.ids import NodeId
 

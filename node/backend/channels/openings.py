@@ -12,7 +12,6 @@ from node.backend.channels.external_funding import PsbtFundingFlows
 from node.backend.channels.pending_open_limiter import FundingChain, PendingOpenLimiter
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
-from node.backend.wait_table import WaitKind
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel import size_scaling
@@ -36,6 +35,7 @@ from node.errors import ErrorCode, Invalid, Refused
 from node.payment.routing_policy import PolicyOverride
 from node.runtime import logs
 from node.runtime.runtime import Runtime
+from node.waits.wait_table import WaitKind
 from node.wire import bolt1, bolt2
 from node.wire.features import ChannelType, Feature, Features
 from node.wire.ids import ChannelId

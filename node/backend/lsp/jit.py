@@ -19,7 +19,6 @@ from node.backend.lsp.orders import LspOrderBook
 from node.backend.payments.interceptor import HeldForward
 from node.backend.peers.switchboard import Switchboard
 from node.backend.relay.htlcs import HtlcSwitch
-from node.backend.wait_table import WaitKind
 from node.channel.model import SAT, Channel, ChannelLifecycle, FulfillResolution
 from node.config.lsp import LspConfig
 from node.errors import Refused
@@ -30,6 +29,7 @@ from node.payment.lsps.order import ChannelOrder, ChannelOrderState, JitOrderPar
 from node.payment.routing_policy import NO_FEES, PolicyOverride
 from node.runtime import logs
 from node.runtime.runtime import Runtime
+from node.waits.wait_table import WaitKind
 from node.wire.bolt4 import ExpiryTooSoon, FailureMessage, TemporaryChannelFailure, UnknownNextPeer
 from node.wire.ids import ChannelId
 

@@ -15,7 +15,6 @@ from node.backend.channels.openings import ChannelOpener, ChannelOverrides, Open
 from node.backend.link.session import Session
 from node.backend.lsp.orders import LspOrderBook
 from node.backend.relay.channel_htlcs import INTERNAL
-from node.backend.wait_table import SALE_OPEN_S, WaitKind
 from node.channel import events as ev
 from node.channel.feerates import for_close
 from node.channel.fundings import current, fundings
@@ -26,6 +25,7 @@ from node.payment.lsps.order import ChannelOrder, ChannelOrderState
 from node.payment.lsps.prices import max_funding_fee_sat
 from node.runtime import logs
 from node.runtime.runtime import Runtime
+from node.waits.wait_table import SALE_OPEN_S, WaitKind
 from node.wire.features import Feature
 
 SIGN_S = SALE_OPEN_S

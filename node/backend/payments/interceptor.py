@@ -16,7 +16,6 @@ from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
-from node.backend.wait_table import WaitKind
 from node.channel import effects as fx
 from node.channel.deadlines import LAST_CLAIM_BLOCKS
 from node.crypto.hashes import sha256
@@ -25,6 +24,7 @@ from node.payment import relay
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.runtime import logs
 from node.runtime.runtime import Runtime
+from node.waits.wait_table import WaitKind
 from node.wire.bolt4 import TemporaryChannelFailure
 
 KEY = "interceptor"  # stored while an interceptor is in use

@@ -7,7 +7,6 @@ from typing import Protocol, assert_never
 import msgspec
 
 from node.backend.books.books import Accounting
-from node.backend.books.htlc_events import HtlcEvent, why_not_received
 from node.backend.channels.channels import ChannelRecord
 from node.backend.payments.blinded_invoices import BlindedInvoiceIssuer
 from node.backend.payments.invoice_expiry import InvoiceExpiry
@@ -27,6 +26,7 @@ from node.payment.blinded_invoice import BlindedInvoiceFields, StatelessInvoice,
 from node.payment.builders import FINAL_BLOCKS
 from node.payment.custom_records import CustomRecords
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
+from node.payment.htlc_events import HtlcEvent, why_not_received
 from node.payment.invoice_fields import Bolt11RouteHintHop, InvoiceFallback
 from node.payment.invoice_htlcs import InvoiceHtlcRecord
 from node.runtime import logs

@@ -10,9 +10,7 @@ from typing import NamedTuple, Protocol, assert_never
 import msgspec
 
 from node.backend.books.books import Accounting
-from node.backend.books.htlc_events import Change, HtlcEvent
 from node.backend.channels.channels import ChannelRegistry
-from node.backend.payments.paused_payments import PausedPayments
 from node.backend.payments.payment_count import PaymentCountCache
 from node.backend.payments.searches import RouteSearchQueue
 from node.backend.relay.channel_htlcs import INTERNAL
@@ -45,6 +43,8 @@ from node.pathfinding.work import Work
 from node.payment import send
 from node.payment.attempts import update_pair_history
 from node.payment.htlc import HtlcKey
+from node.payment.htlc_events import Change, HtlcEvent
+from node.payment.paused_payments import PausedPayments
 from node.payment.route import Route
 from node.runtime import logs
 from node.runtime.runtime import Runtime

@@ -10,7 +10,6 @@ from node.backend.peers.switchboard import Switchboard
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, PEERS, PeerRow
-from node.backend.wait_table import WaitKind
 from node.channel.static_backup import needs_peer
 from node.config.addresses import Kind, join_address, kind_of
 from node.errors import ErrorCode, Refused
@@ -20,6 +19,7 @@ from node.runtime import logs
 from node.runtime.batched_iteration import BatchCursor
 from node.runtime.handshakes import HandshakeWorker
 from node.runtime.runtime import Runtime
+from node.waits.wait_table import WaitKind
 from node.wire.addresses import decode_addresses
 from node.wire.ids import NodeId
 

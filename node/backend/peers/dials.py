@@ -5,12 +5,12 @@ from collections.abc import Iterable
 
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session, SessionState
-from node.backend.wait_table import WaitKind
 from node.config.addresses import kind_of
 from node.errors import Refused
 from node.link import frames
 from node.link.messages import DialPeer, DialPolicy
 from node.peer.handshake import HandshakeInitiator
+from node.waits.wait_table import WaitKind
 from node.wire.ids import NodeId
 
 MAX_DIALS = 256  # under way at once

@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterator
 
 from msgspec import Struct, msgpack
 
-from node.backend.books import capital, outages
-from node.backend.books.observation import ObservationClock, Run, Span
-from node.backend.books.outages import PeerHistory, Uptime
+from node.accounting import outages
+from node.accounting.observation import ObservationClock, Run, Span
+from node.accounting.outages import PeerHistory, Uptime
+from node.backend.books import capital
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.bulk import Statement
 from node.backend.store.deferred import DeferredWrites

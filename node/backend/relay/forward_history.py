@@ -4,14 +4,13 @@ from collections.abc import Sequence
 
 import msgspec
 
-from node.backend.books import htlc_events
 from node.backend.books.books import Accounting
 from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.store import Store
 from node.backend.store.tables import FORWARDED_IN_ORDER, LAST, PageRange
 from node.channel.limits import free_slots, is_feerate_too_low
 from node.channel.model import SAT
-from node.payment import forward, relay
+from node.payment import forward, htlc_events, relay
 from node.wire.bolt4 import FailureMessage, HopPayload, TemporaryChannelFailure
 from node.wire.ids import ChannelId
 

@@ -6,7 +6,6 @@ from typing import Protocol, assert_never
 
 from msgspec.structs import replace
 
-from node.backend.books import htlc_events
 from node.backend.books.books import Accounting
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.relay.answers import HtlcResponder
@@ -29,7 +28,7 @@ from node.channel.model import (
     PeerConnectivity,
 )
 from node.channel.step import unprocessed_htlcs
-from node.payment import relay
+from node.payment import htlc_events, relay
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.runtime import logs
 from node.wire.bolt2 import ACCOUNTABLE

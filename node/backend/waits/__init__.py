@@ -1,1 +1,1 @@
-"""Finds and times what is waiting for another party. The rules are in `node.backend.wait_table`."""
+"""Finds and times what is waiting for another party. The rules are in `node.waits.wait_table`."""

@@ -18,15 +18,15 @@ from node.backend.peers.acceptor import ChannelAcceptor
 from node.backend.peers.dialler import Dialler
 from node.backend.peers.switchboard import Switchboard
 from node.backend.peers.uptime import UptimeRecorder
-from node.backend.wait_table import WaitKind
-from node.backend.waits.channel_waits import channel_waits
-from node.backend.waits.waiting import PendingWait
 from node.channel.model import ENDED, ChannelLifecycle
 from node.config.model import BackendConfig
 from node.payment import receive
 from node.payment.lsps.order import ChannelOrderState
 from node.runtime.batched_iteration import in_batches
 from node.runtime.runtime import Runtime
+from node.waits.channel_waits import channel_waits
+from node.waits.wait_table import WaitKind
+from node.waits.waiting import PendingWait
 
 SUBJECTS_PER_YIELD = 1_000  # some milliseconds
 _DIALLED = frozenset({WaitKind.PEER_OFFLINE, WaitKind.RECOVERY})

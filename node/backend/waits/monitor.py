@@ -8,11 +8,11 @@ from collections import Counter
 from msgspec import Struct
 
 from node.backend.link.session import Session
-from node.backend.wait_table import MAX_BACKOFF, WaitKind, WaitLimit
 from node.backend.waits.current import WaitSources, current_waits
-from node.backend.waits.waiting import PendingWait
 from node.channel.model import ENDED, OPENING, PeerConnectivity
 from node.runtime import logs
+from node.waits.wait_table import MAX_BACKOFF, WaitKind, WaitLimit
+from node.waits.waiting import PendingWait
 from node.wire.ids import ChannelId, NodeId
 
 log = logs.get("waits")

@@ -3,12 +3,12 @@
 import pytest
 from channel_pair import FEATURES, HEIGHT, Pair
 
-from node.backend.wait_table import WaitKind
-from node.backend.waits.channel_waits import channel_waits
 from node.channel import effects as fx
 from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.events import MessageReceived, NewBlock, NodeStarted, PeerConnected, StartForceClose
 from node.channel.model import ChannelLifecycle
+from node.waits.channel_waits import channel_waits
+from node.waits.wait_table import WaitKind
 from node.wire import bolt1, bolt2
 
 START_HEIGHT = HEIGHT + 6

@@ -6,10 +6,10 @@ from typing import cast
 
 from msgspec.structs import replace
 
+from node.accounting.entries import LedgerEntryKind, OnChainEntry
 from node.backend.api.chunked import CHUNK_SIZE, collect
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.invoices import invoice_info
-from node.backend.books.entries import LedgerEntryKind, OnChainEntry
 from node.backend.books.ledger import OnChainLedger
 from node.backend.books.splices import splices_of
 from node.backend.books.totals import DAY_S

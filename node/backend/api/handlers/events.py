@@ -14,7 +14,6 @@ from node.backend.api.handlers.lsp import order_info
 from node.backend.api.handlers.payments import payment_info
 from node.backend.api.handlers.peers import peer_info
 from node.backend.books.events import DroppedEvents, EventBusSubscription, NodeEvent
-from node.backend.books.htlc_events import HtlcEvent
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.graph.graph_events import GraphChannelEvent
 from node.backend.node import Node
@@ -24,6 +23,7 @@ from node.backend.peers.peer import TrackedPeer
 from node.backend.store.tables import EndedForwardRow
 from node.errors import Invalid
 from node.gossip.graph import AnnouncedNode
+from node.payment.htlc_events import HtlcEvent
 from node.payment.lsps.order import ChannelOrder
 from node.payment.send import OutgoingPayment
 from node.schema.call import Empty

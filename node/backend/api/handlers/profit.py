@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from msgspec import msgpack
 
+from node.accounting.observation import Span
 from node.backend.api import arguments
 from node.backend.api.chunked import CHUNK_SIZE, collect
 from node.backend.api.handlers.accounting import LedgerReader
@@ -15,7 +16,6 @@ from node.backend.api.handlers.graph import alias_of
 from node.backend.api.profit_report import Observations, ProfitReportBuilder
 from node.backend.books import capital
 from node.backend.books.numbers import PER_S
-from node.backend.books.observation import Span
 from node.backend.books.profit import ProfitTally
 from node.backend.books.segments import Period
 from node.backend.books.totals import DAY_S

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.backend.chain.bitcoind import failover, proofs
+from node.backend.chain.bitcoind import proofs
 from node.backend.chain.bitcoind.bitcoind_wallet import BitcoindWallet
 from node.backend.chain.bitcoind.broadcast import MultiBroadcaster
 from node.backend.chain.bitcoind.chain_client import (
@@ -26,11 +26,12 @@ from node.backend.chain.bitcoind.chain_client import (
     UnspentOutput,
 )
 from node.backend.chain.bitcoind.client import BitcoindClient
-from node.backend.chain.bitcoind.fee_bounds import FeeBounds
 from node.backend.chain.bitcoind.monitor import BitcoindMonitor
 from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import ANSWER_S, BULK_ANSWER_S, MonitoredBitcoind, Question, Server
 from node.backend.chain.watch.block_follower import MAX_REORG
+from node.chain import failover
+from node.chain.fee_bounds import FeeBounds
 from node.config.model import BackendConfig
 from node.crypto.hashes import hash256
 from node.errors import MalformedMessage, Refused

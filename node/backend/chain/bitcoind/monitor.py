@@ -7,10 +7,17 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from node.backend.chain.bitcoind import failover, proofs
+from node.backend.chain.bitcoind import proofs
 from node.backend.chain.bitcoind.chain_client import BlockId, ChainState, ChainUnavailable
 from node.backend.chain.bitcoind.client import BitcoindClient
-from node.backend.chain.bitcoind.failover import (
+from node.backend.chain.bitcoind.source import BULK_ANSWER_S, MonitoredBitcoind, Server
+from node.backend.chain.chain_start import max_gap_s
+from node.backend.chain.watch.block_follower import MAX_REORG
+from node.backend.store.identity import CHAIN_HASHES
+from node.bitcoin.block_contents import mean_feerate_per_kw
+from node.bitcoin.headers import CONSENSUS, BlockHeader, HeaderTree
+from node.chain import failover
+from node.chain.failover import (
     BitcoindHealth,
     FailoverEvent,
     FailoverState,
@@ -20,14 +27,8 @@ from node.backend.chain.bitcoind.failover import (
     TipUnverifiable,
     TipVerified,
 )
-from node.backend.chain.bitcoind.fee_bounds import FeeBounds
-from node.backend.chain.bitcoind.source import BULK_ANSWER_S, MonitoredBitcoind, Server
-from node.backend.chain.chain_health import MAX_BEHIND, download_matters
-from node.backend.chain.chain_start import max_gap_s
-from node.backend.chain.watch.block_follower import MAX_REORG
-from node.backend.store.identity import CHAIN_HASHES
-from node.bitcoin.block_contents import mean_feerate_per_kw
-from node.bitcoin.headers import CONSENSUS, BlockHeader, HeaderTree
+from node.chain.fee_bounds import FeeBounds
+from node.chain.sync_health import MAX_BEHIND, download_matters
 from node.config.model import BackendConfig
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs

@@ -8,8 +8,8 @@ from msgspec import Struct
 
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainUnavailable, CredentialsRefused
 from node.backend.chain.bitcoind.client import BitcoindClient
-from node.backend.chain.bitcoind.failover import FailoverEvent, InvalidAnswer, NoAnswer
 from node.backend.chain.watch.chain_watcher import ChainNotifications
+from node.chain.failover import FailoverEvent, InvalidAnswer, NoAnswer
 from node.errors import MalformedMessage, Refused
 
 ANSWER_S = 3.0  # then it counts as away. The call goes on, in case no other bitcoind can take it

@@ -19,7 +19,6 @@ from node.backend.channels.channels import ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, META_OF_KEY, RowReader
-from node.backend.wait_table import RECLAIM_BLOCKS, RECLAIM_FROM_PEER_BLOCKS
 from node.channel import events as ev
 from node.channel.fundings import is_withdrawn
 from node.channel.interactive.model import SharedTransaction
@@ -27,6 +26,7 @@ from node.channel.model import ENDED
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.feebump.fee_inputs import CandidateUtxo
 from node.runtime import logs
+from node.waits.wait_table import RECLAIM_BLOCKS, RECLAIM_FROM_PEER_BLOCKS
 from node.wire.ids import ChannelId
 
 KEY = "shared_transactions"

@@ -8,7 +8,6 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import BlockId, ChainClient, ChainUnavailable, Outpoint
-from node.backend.chain.chain_health import ChainLag
 from node.backend.chain.watch.block_follower import (
     BlockFollower,
     BlockUnreadable,
@@ -33,6 +32,7 @@ from node.backend.chain.watch.watches import (
     step,
 )
 from node.bitcoin.block import Block, ChainTransaction, parse_transaction
+from node.chain.sync_health import ChainLag
 from node.errors import MalformedMessage, Refused
 from node.runtime import logs
 from node.runtime.batched_iteration import in_batches

@@ -19,8 +19,8 @@ from lnsim.scenario.model import (
     WalletSpec,
 )
 from node.backend.api.handlers.status import StatusHandlers
-from node.backend.chain.bitcoind import failover
 from node.backend.recovery.recovery import ChannelRecovery
+from node.chain import failover
 from node.errors import Refused
 from node.payment import htlc, relay
 

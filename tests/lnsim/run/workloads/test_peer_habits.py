@@ -15,10 +15,10 @@ from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
 from node.backend.api import alarms
-from node.backend.wait_table import WaitKind, WaitLimit
 from node.backend.waits.monitor import TimedWait
 from node.channel import ready
 from node.errors import Refused
+from node.waits.wait_table import WaitKind, WaitLimit
 
 pytestmark = pytest.mark.exploration
 

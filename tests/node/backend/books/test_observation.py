@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from node.backend.books import observation, outages
-from node.backend.books.observation import ObservationClock, Span
-from node.backend.books.outages import GRACE_S, MAX_OUTAGES, PeerHistory, Uptime
+from node.accounting import observation, outages
+from node.accounting.observation import ObservationClock, Span
+from node.accounting.outages import GRACE_S, MAX_OUTAGES, PeerHistory, Uptime
 
 START_S, DAY_S = 1_760_000_000.0, 86_400
 ALWAYS = [Span(0, math.inf)]

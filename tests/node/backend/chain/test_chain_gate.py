@@ -6,8 +6,8 @@ from core_double import CoreDouble
 from forwards import AGAIN, AMOUNT_MSAT, LATE, PREIMAGE, forward, onion
 from prometheus_client import generate_latest
 
-from node.backend.chain.chain_health import MAX_BLOCK_GAP_S
 from node.backend.metrics import gather
+from node.chain.sync_health import MAX_BLOCK_GAP_S
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.config.model import BitcoindConfig

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.backend.chain.chain_health import (
+from node.backend.chain.chain_health import ChainHealth
+from node.chain.sync_health import (
     BLOCK_INTERVAL_S,
     CAUSES,
     MAX_BEHIND,
@@ -14,7 +15,6 @@ from node.backend.chain.chain_health import (
     STALLED,
     SYNCING,
     UNREACHABLE,
-    ChainHealth,
     ChainSyncState,
     diagnose,
 )

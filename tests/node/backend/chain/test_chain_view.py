@@ -5,8 +5,8 @@ from struct import pack
 
 import pytest
 
-from node.backend.chain.chain_health import MAX_BEHIND, MAX_BLOCK_GAP_S
 from node.backend.store.tables import PUBLIC_FUNDINGS
+from node.chain.sync_health import MAX_BEHIND, MAX_BLOCK_GAP_S
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import ChannelLifecycle

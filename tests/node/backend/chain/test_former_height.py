@@ -5,7 +5,7 @@ from backend_bench import Bench
 from road import Road
 
 from lnsim.chain.rpc.protocol import call
-from node.backend.chain.chain_health import MAX_BEHIND
+from node.chain.sync_health import MAX_BEHIND
 from node.errors import Refused
 
 

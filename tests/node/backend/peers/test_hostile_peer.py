@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from node.backend.channels.pending_open_limiter import OVERFLOW
 from node.backend.features import FEATURES
 from node.backend.peers.open_rate_limiter import PER_S
-from node.backend.wait_table import WaitKind
 from node.channel import events as ev
 from node.channel.model import ChannelLifecycle
 from node.link import frames
 from node.link import messages as lm
+from node.waits.wait_table import WaitKind
 from node.wire import bolt1, bolt2, codec
 from node.wire.codec import BY_NUMBER
 

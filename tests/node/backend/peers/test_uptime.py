@@ -4,7 +4,7 @@ import pytest
 from backend_bench import Bench
 from road import Road
 
-from node.backend.books.outages import GRACE_S
+from node.accounting.outages import GRACE_S
 from node.backend.store.tables import CHANNEL_UPTIME, PEER_UPTIME
 from node.link.messages import SessionEnded
 

@@ -17,9 +17,9 @@ from world_line import elapse
 
 from node.backend import lifecycle
 from node.backend.peers.peer import EXPECTED_S
-from node.backend.wait_table import WaitKind, WaitLimit
 from node.schema.opening import ChannelRequest
 from node.schema.routes import RouteHop
+from node.waits.wait_table import WaitKind, WaitLimit
 
 ALARM_S = 4.0  # in place of the table's minutes, which take seconds to simulate
 

@@ -4,10 +4,10 @@ import pytest
 from backend_bench import Bench
 from road import Road
 
-from node.backend.wait_table import MAX_BACKOFF, WaitKind
 from node.channel import events as ev
 from node.channel.model import ChannelLifecycle
 from node.link.messages import FrontendStatus, SessionTraffic
+from node.waits.wait_table import MAX_BACKOFF, WaitKind
 from node.wire import bolt2
 
 STEP_S = 10.0

@@ -10,8 +10,8 @@ import typer.main
 import node.cli
 from node.backend import waits
 from node.backend.api import wait_alarms
-from node.backend.wait_table import WaitKind, WaitLimit
 from node.channel.updates import awaited_responses
+from node.waits.wait_table import WaitKind, WaitLimit
 
 NODE = Path(node.cli.__file__).parent
 

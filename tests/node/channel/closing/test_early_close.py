@@ -4,14 +4,14 @@ import pytest
 from channel_pair import FEATURES, FEERATES, HEIGHT, SIMPLE_CLOSE, Pair
 from msgspec.structs import replace
 
-from node.backend.wait_table import WaitKind
-from node.backend.waits.channel_waits import channel_waits
 from node.channel import effects as fx
 from node.channel.closing.legacy import begin_legacy
 from node.channel.closing.model import ClosingFeerates, MutualCloseState
 from node.channel.closing.simple import begin_simple
 from node.channel.events import MessageReceived, ProposeFeerate, SignCommitment, StartMutualClose
 from node.channel.model import ChannelLifecycle, PeerConnectivity
+from node.waits.channel_waits import channel_waits
+from node.waits.wait_table import WaitKind
 from node.wire import bolt1, bolt2, codec
 
 BOTH = pytest.mark.parametrize("features", [FEATURES, SIMPLE_CLOSE], ids=["closing_signed", "simple_close"])

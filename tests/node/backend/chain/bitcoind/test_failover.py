@@ -13,7 +13,7 @@ from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.chain.keys import address_of
 from lnsim.chain.rpc.protocol import call
 from lnsim.stages.world.loop import run
-from node.backend.chain.bitcoind import failover, monitor
+from node.backend.chain.bitcoind import monitor
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import (
     BitcoindRpcError,
@@ -26,6 +26,7 @@ from node.backend.chain.watch.block_follower import BlockFollower, DisconnectedB
 from node.bitcoin.block import parse_block, parse_transaction, serialize_transaction
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import TxIn, TxOut
+from node.chain import failover
 from node.config.model import BackendConfig
 
 TICK_S = 0.05

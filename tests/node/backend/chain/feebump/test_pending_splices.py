@@ -6,11 +6,11 @@ from msgspec.structs import replace
 from splice_town import in_a_splice_town
 from town import elapse
 
-from node.backend.wait_table import RECLAIM_BLOCKS
 from node.channel import size_scaling
 from node.channel.deadlines import DOUBT_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import Refused
+from node.waits.wait_table import RECLAIM_BLOCKS
 
 PREIMAGE = b"p" * 32
 

@@ -9,13 +9,13 @@ from interactive_pair import BOB, CHANNEL, both_parameters, negotiate
 from msgspec.structs import replace
 from wallets import answer
 
-from node.backend.wait_table import RECLAIM_FROM_PEER_BLOCKS
 from node.bitcoin.transaction import TxOut
 from node.channel import effects as fx
 from node.channel.interactive import signatures
 from node.channel.interactive.model import Contribution, ContributionRequest
 from node.errors import Refused
 from node.feebump.fee_inputs import CandidateUtxo
+from node.waits.wait_table import RECLAIM_FROM_PEER_BLOCKS
 from node.wallet import contribution
 from node.wire import bolt2
 

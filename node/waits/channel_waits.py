@@ -4,12 +4,12 @@ from collections.abc import Iterator
 from functools import partial
 from typing import assert_never
 
-from node.backend.wait_table import WaitKind
-from node.backend.waits.waiting import PendingWait
 from node.bitcoin.transaction import txid_of
 from node.channel import deadlines
 from node.channel.model import ENDED, Channel, ChannelLifecycle, FulfillResolution, PeerConnectivity
 from node.channel.updates import awaited_responses
+from node.waits.wait_table import WaitKind
+from node.waits.waiting import PendingWait
 
 _OPENING = {
     ChannelLifecycle.ACCEPT_CHANNEL: WaitKind.ACCEPT_CHANNEL,

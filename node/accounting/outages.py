@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.backend.books.observation import Span
+from node.accounting.observation import Span
 
 MAX_OUTAGES = 64  # of one peer; beyond that neighbours are merged, and keep their sums
 GRACE_S = 600.0  # for a peer to come back after we have dropped its connection

@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from node.backend.wait_table import WaitKind
+from node.waits.wait_table import WaitKind
 from node.wire.ids import NodeId
 
 

@@ -5,7 +5,7 @@ from functools import partial
 
 from msgspec import Struct
 
-from node.backend.books.entries import LedgerEntryKind, OnChainEntry
+from node.accounting.entries import LedgerEntryKind, OnChainEntry
 from node.bitcoin.fees import opener_cost_sat
 from node.bitcoin.scripts import anchor, p2wsh
 from node.bitcoin.transaction import TxOut, parse
