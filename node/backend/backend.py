@@ -11,7 +11,7 @@ from node.backend.api.commands import Commands
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.chain_start import BitcoindStartupCheck, BitcoindStartupInfo, max_gap_s
-from node.backend.chain.watch import trail
+from node.backend.chain.watch import recent_blocks
 from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.lifecycle import LifecycleHooks
 from node.backend.link.links import FrontendLink
@@ -196,7 +196,7 @@ class Backend(Node):
     async def _start_bitcoinds(self) -> None:
         if self.bitcoinds is not None:
             with loading("database" if self.config.database else self.config.directory):
-                followed = trail.load(self.store)
+                followed = recent_blocks.load(self.store)
             self.bitcoinds.configure(self.config)
             await self.bitcoinds.start(followed.blocks)
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection
 
 from node.backend.books.events import EventBus
 from node.backend.books.splices import note_splice
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.channels.openings import ChannelOpener
@@ -136,7 +136,7 @@ class ChannelListener:
 
 
 class ChainListener:
-    """Implements `channels_on_chain.ChainHandler`."""
+    """Implements `chain_service.ChainHandler`."""
 
     def __init__(
         self,

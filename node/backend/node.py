@@ -10,7 +10,7 @@ from node.backend.books.books import Accounting
 from node.backend.books.idempotency import IdempotencyKeys
 from node.backend.books.segments import ForwardSegments
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.backend.chain.splicer import Splicer
 from node.backend.chain.wallet import reserve
 from node.backend.chain.wallet.choice import WalletSelector, note_new_seed
@@ -36,7 +36,7 @@ from node.backend.members.membership import ClusterMembership
 from node.backend.offers.offers import Bolt12Service
 from node.backend.payments.blinded_invoices import BlindedInvoiceIssuer
 from node.backend.payments.interceptor import HtlcInterceptor
-from node.backend.payments.learned import MissionControlStore
+from node.backend.payments.mission_control import MissionControlStore
 from node.backend.payments.pathfinding import RouteFinder
 from node.backend.payments.receiving import PaymentReceiver
 from node.backend.payments.searches import RouteSearchQueue
@@ -45,10 +45,10 @@ from node.backend.peers.acceptor import ChannelAcceptor
 from node.backend.peers.bootstrap import PeerBootstrap
 from node.backend.peers.checkpoints import SessionCheckpoints
 from node.backend.peers.dialler import Dialler
+from node.backend.peers.frontend_choice import dialling
 from node.backend.peers.handlers import PeerMessageHandlers
 from node.backend.peers.message_paths import OnionMessagePaths
 from node.backend.peers.messenger import OnionMessenger
-from node.backend.peers.placing import dialling
 from node.backend.peers.switchboard import Switchboard
 from node.backend.peers.uptime import UptimeRecorder
 from node.backend.recovery.recovery import ChannelRecovery

@@ -8,7 +8,7 @@ from node.frontend.connection import PauseReason, PeerConnection
 from node.frontend.gossip_inbox import GossipInbox
 from node.frontend.query_replies import QueryReplyQueue
 from node.gossip import raw as gossip
-from node.gossip import revival, sync
+from node.gossip import sync, zombie_channels
 from node.gossip.dedupe import (
     MAX_PROCESSING,
     VERDICT_TIMEOUT_S,
@@ -93,7 +93,7 @@ class FrontendGossip:
         self._lookups_until_s = 0.0  # while channels get verdicts, those that wait for theirs are not lost
         self._mute: set[int] = set()  # peers that left a query open: they get no other
         self.unanswered: set[int] = set()  # of those, the ones that sent no reply at all
-        self._repeats = revival.RevivedChannels()
+        self._repeats = zombie_channels.RevivedChannels()
         self.verdicts: dict[GossipVerdict, int] = {}
 
     # the backend's side
@@ -163,7 +163,7 @@ class FrontendGossip:
             self._rebroadcast.add(raw, self._aggregation.origins(raw), own=self._is_own(raw))
 
     def _change(self, delta: Delta) -> None:
-        is_revival = isinstance(delta, ChannelUpdated) and revival.revives(
+        is_revival = isinstance(delta, ChannelUpdated) and zombie_channels.revives(
             self.graph, delta.update, self._runtime.now()
         )
         if not self.graph.apply(delta):
@@ -186,7 +186,7 @@ class FrontendGossip:
                 assert_never(delta)
 
     def _relay_again(self, short_channel_id: int) -> None:
-        for raw in revival.messages_of(self.graph, short_channel_id):
+        for raw in zombie_channels.messages_of(self.graph, short_channel_id):
             self._rebroadcast.add(raw, own=self._is_own(raw))
 
     def _is_own(self, raw: bytes) -> bool:

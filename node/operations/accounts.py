@@ -5,7 +5,7 @@ from functools import partial
 from typing import NamedTuple, TypeVar
 
 from node.access.command_client import CommandClient
-from node.operations.records import purpose
+from node.operations.custom_records import purpose
 from node.schema.accounting import DayTotals, LedgerEntry, LedgerInfo
 
 T = TypeVar("T")

@@ -118,7 +118,7 @@ def _show(view: ClusterInfo, *, as_json: bool) -> None:
         return
     from rich.console import Console  # noqa: PLC0415 - a frontend never needs it
 
-    from node.operations.table import frontends  # noqa: PLC0415 - as above
+    from node.operations.frontend_table import frontends  # noqa: PLC0415 - as above
 
     node = view["backend"]
     console = Console() if sys.stdout.isatty() else Console(width=PIPED_WIDTH)

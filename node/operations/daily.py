@@ -17,8 +17,8 @@ from node.errors import ErrorCode, Refused
 from node.inputs.amounts import parse_msat, parse_sat
 from node.inputs.text import printable, quoted
 from node.operations.aliases import Aliases
+from node.operations.custom_records import MESSAGE_TYPE, custom_records, purpose
 from node.operations.node_options import with_node_options
-from node.operations.records import MESSAGE_TYPE, custom_records, purpose
 from node.operations.uptime import last_seen_text, uptime_text
 from node.payment.bolt12 import pasted
 from node.payment.bolt12.text import INVOICE, OFFER
@@ -684,7 +684,7 @@ def print_table(
     """`aside`: the columns that move below their row first in a narrow terminal. A pipe gets one line per row."""
     from rich.console import Console  # noqa: PLC0415 - a frontend never needs it
 
-    from node.operations.layout import ResponsiveTable  # noqa: PLC0415 - as above
+    from node.operations.terminal_tables import ResponsiveTable  # noqa: PLC0415 - as above
 
     listing, console = ResponsiveTable(columns, rows, aside), Console()
     if not listing.rows:

@@ -347,7 +347,7 @@ BUGS = (
     ),
     Bug(
         "the margin of a lease is added instead of taken off",
-        "backend/store/term.py",
+        "backend/store/lease_deadline.py",
         "(1 - MARGIN_SHARE)",
         "(1 + MARGIN_SHARE)",
         needs="standby,database_away",

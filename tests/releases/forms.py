@@ -19,7 +19,7 @@ from node.backend.chain.wallet.shared_txs import SignedSharedTx, WalletShare
 from node.backend.graph.announcer import PeerRoutingPolicy
 from node.backend.offers.issuing import OwnOffer
 from node.backend.offers.refunding import OwnRefund
-from node.backend.payments.learned import Stored
+from node.backend.payments.mission_control import Stored
 from node.backend.payments.receiving import InvoiceRecord
 from node.backend.peers.uptime import ChannelSpan
 from node.backend.store.store import SCHEMA

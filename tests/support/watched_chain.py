@@ -4,7 +4,7 @@ import asyncio
 
 from node.backend.chain.bitcoind.chain_client import BlockId
 from node.backend.chain.watch.chain_watcher import ChainWatcher, RescanInProgress
-from node.backend.chain.watch.trail import ProcessedBlocks
+from node.backend.chain.watch.recent_blocks import ProcessedBlocks
 from node.backend.chain.watch.watches import NewTip
 
 START_S = 1_700_000_000.0

@@ -20,7 +20,7 @@ from lnsim.scenario.model import MAX_DURATION_S, ChannelsSpec, ClusterSpec, Peer
 from lnsim.scenario.stage import Stage
 from lnsim.scenario.workloads import ANY_FRONTEND, BACKEND, HUB
 from lnsim.stages.cluster.stage import ClusterStage
-from node.backend.store.term import RENEW_SHARE
+from node.backend.store.lease_deadline import RENEW_SHARE
 from node.errors import Refused
 
 PAYERS, PAYEES = "payers", "payees"

@@ -15,7 +15,7 @@ from lnsim.process.process import READY_TIMEOUT_S, ChildProcess, command
 from lnsim.process.waiting import wait_until
 from lnsim.scenario.clusters import BACKENDS, TAKEOVERS
 from node.backend.store.identity import SEED_SIZE, load_seed
-from node.backend.store.term import TAKEN_OVER
+from node.backend.store.lease_deadline import TAKEN_OVER
 from node.membership.installation import Installation, note_installation
 
 

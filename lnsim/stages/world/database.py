@@ -15,10 +15,10 @@ import msgspec
 from lnsim.stages.outage import DatabaseOutage
 from lnsim.stages.world.runtime import WorldRuntime
 from lnsim.stages.world.trace import WorldTrace
+from node.backend.store.lease_deadline import RENEW_SHARE, RETRY_SHARE, LeaseTimer, taken_over
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import CommitPosition, Statements, Store, StoreUnavailable
 from node.backend.store.tables import Parameters
-from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, LeaseTimer, taken_over
 from node.config.stored import RECORD, REPORT_PREFIX
 
 # The SQLite stores: the real one, on a file without fsync. A kill closes it.

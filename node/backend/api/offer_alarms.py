@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator
 
 from node.backend.node import Node
 from node.backend.offers.offer_table import StoredOffer
-from node.backend.offers.reach import OfferProblem
+from node.backend.offers.reachability import OfferProblem
 from node.runtime.diagnosis.alarm import Alarm, Subject
 from node.runtime.diagnosis.database import CANNOT_COMMIT
 

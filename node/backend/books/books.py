@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from node.backend.books.events import EventBus
-from node.backend.books.numbers import PER_S, SequenceNumbers
+from node.backend.books.sequence_numbers import PER_S, SequenceNumbers
 from node.backend.books.totals import DailyTotals
 from node.backend.store.journal import Journal
 from node.backend.store.rebalances import rebalance_rows

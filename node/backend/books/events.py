@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Collection
 from functools import partial
 from typing import NamedTuple
 
-from node.backend.books.numbers import SequenceNumbers
+from node.backend.books.sequence_numbers import SequenceNumbers
 from node.backend.store.journal import Journal
 from node.errors import ErrorCode, Invalid, Refused
 

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.backend.channels.batch import FundingTxOptions
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.channels.openings import ChannelOpener

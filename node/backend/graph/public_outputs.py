@@ -1,6 +1,6 @@
 """Looks up the funding outputs of announced channels, or assumes them valid if so configured."""
 
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.gossip.graph import ChannelRemoved, Delta, NetworkGraph
 from node.gossip.raw import ChannelAnnouncementFields, block_height
 from node.gossip.validation import AnnouncedOutput, assumed_funding

@@ -8,12 +8,12 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.backend.channels.channels import ChannelRecord
 from node.backend.channels.openings import ChannelOverrides
 from node.backend.graph.announcer import Announcer
 from node.backend.link.session import Session
-from node.backend.lsp.held import MAX_HELD, amount_msat, is_near_expiry
+from node.backend.lsp.held_forwards import MAX_HELD, amount_msat, is_near_expiry
 from node.backend.lsp.order_channels import NOT_PUBLISHED, OrderChannelOpener, UtxosContended
 from node.backend.lsp.orders import LspOrderBook
 from node.backend.payments.interceptor import HeldForward

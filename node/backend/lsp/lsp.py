@@ -2,7 +2,7 @@
 
 from node.backend.books.events import EventBus
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.backend.chain.splicer import Splicer
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.channels.openings import ChannelOpener

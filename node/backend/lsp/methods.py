@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.backend.channels.openings import ChannelOpener
 from node.backend.link.session import Session
 from node.backend.lsp.orders import LspOrderBook

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from node.backend.books.events import EventBus
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
-from node.backend.lsp.held import MAX_HELD, amount_msat, is_near_expiry
+from node.backend.lsp.held_forwards import MAX_HELD, amount_msat, is_near_expiry
 from node.backend.payments.interceptor import HeldForward
 from node.backend.peers.switchboard import Switchboard
 from node.backend.relay.htlcs import HtlcSwitch

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from node.backend.chain.bitcoind.chain_client import ChainClient
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.backend.chain.splicer import Splicer, SpliceRequest
 from node.backend.chain.wallet.fundings import NOT_FUNDED
 from node.backend.channels.batch import FundingBatch, FundingRequests, FundingTxOptions

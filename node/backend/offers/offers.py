@@ -9,7 +9,7 @@ from node.backend.offers.context import Bolt12Context
 from node.backend.offers.exchanges import OnionExchanges
 from node.backend.offers.inbound_gate import OfferMessageGate
 from node.backend.offers.issuing import OfferIssuer
-from node.backend.offers.reach import OfferReachability
+from node.backend.offers.reachability import OfferReachability
 from node.backend.offers.refunding import RefundPayer
 from node.backend.payments.receiving import InvoiceRecord, PaymentReceiver
 from node.backend.payments.sending import PaymentSender

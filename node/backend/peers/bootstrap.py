@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import aclosing
 
 from node.backend.channels.channels import ChannelRegistry
-from node.backend.peers.placing import is_reached
+from node.backend.peers.frontend_choice import is_reached
 from node.backend.peers.seeds import SeedQuery, seed_queries
 from node.backend.peers.switchboard import Switchboard
 from node.config.model import BackendConfig

@@ -5,7 +5,7 @@ from itertools import islice
 
 from node.backend.channels.channels import ChannelRegistry
 from node.backend.link.session import Session
-from node.backend.peers.placing import is_reached
+from node.backend.peers.frontend_choice import is_reached
 from node.backend.peers.switchboard import Switchboard
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store

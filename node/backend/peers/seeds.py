@@ -2,7 +2,7 @@
 
 from msgspec import Struct
 
-from node.backend.peers.placing import dialling
+from node.backend.peers.frontend_choice import dialling
 from node.config.model import BackendConfig
 from node.errors import Refused
 from node.runtime.socks import SocksProxy

@@ -13,9 +13,9 @@ from node.backend.peers.checkpoints import SessionCheckpoints, refusal
 from node.backend.peers.crossed_dials import SpareSessions, Survivor, survivor
 from node.backend.peers.dials import PendingDials, dial_timeout_s
 from node.backend.peers.dispatch import PeerMessageDispatcher
+from node.backend.peers.frontend_choice import choose_frontend
 from node.backend.peers.handlers import PeerMessageHandlers
 from node.backend.peers.peer import TrackedPeer
-from node.backend.peers.placing import choose_frontend
 from node.backend.store.journal import Journal
 from node.channel import events as ev
 from node.channel.model import PeerConnectivity

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.link.session import Session
 from node.backend.peers.dialler import Dialler

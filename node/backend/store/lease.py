@@ -11,9 +11,9 @@ from contextlib import suppress
 import psycopg
 
 from node.backend.store.engine import HANDOVER
+from node.backend.store.lease_deadline import RENEW_SHARE, RETRY_SHARE, LeaseTimer, taken_over
 from node.backend.store.postgres_session import END_SESSIONS, session_on
 from node.backend.store.store import COPY, CommitPosition
-from node.backend.store.term import RENEW_SHARE, RETRY_SHARE, LeaseTimer, taken_over
 from node.errors import FatalError, Refused
 from node.runtime.periodic_thread import PeriodicThread, since_boot_s
 from node.runtime.postgres import PostgresConnection, PostgresHosts, text_of

@@ -10,6 +10,7 @@ from node.backend.store import migrations
 from node.backend.store.bulk import combined
 from node.backend.store.damage import damaged
 from node.backend.store.lease import LeaderLease, turn_of
+from node.backend.store.lease_deadline import taken_over
 from node.backend.store.postgres_pipeline import PostgresPipeline
 from node.backend.store.postgres_session import POOLED, FsyncOff, is_pooled, session_on
 from node.backend.store.store import (
@@ -21,7 +22,6 @@ from node.backend.store.store import (
     StoreUnavailable,
 )
 from node.backend.store.tables import META, Parameters
-from node.backend.store.term import taken_over
 from node.errors import FatalError, Refused
 from node.runtime import logs
 from node.runtime.postgres import PostgresConnection, PostgresHosts, text_of

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from node.backend.peers.placing import dialling
+from node.backend.peers.frontend_choice import dialling
 from node.backend.towers.records import TowerRecord
 from node.config.addresses import kind_of
 from node.config.model import BackendConfig

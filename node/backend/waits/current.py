@@ -5,7 +5,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.backend.channels.channels import ChannelRegistry
 from node.backend.channels.openings import ChannelOpener
 from node.backend.graph.incoming import IncomingGossip

@@ -19,7 +19,7 @@ from lnsim.process.api_client import calls
 from lnsim.run.context import RunContext
 from lnsim.scenario.workloads import BACKEND
 from node.backend.api.formats import format_scid
-from node.backend.books.numbers import PER_S
+from node.backend.books.sequence_numbers import PER_S
 from node.backend.payments.receiving import InvoiceRecord, invoice_row
 from node.backend.payments.sending import payment_row
 from node.backend.store.sqlite_store import DATABASE, SqliteStore

@@ -14,7 +14,7 @@ from lnsim.commands.bench.internal.scale import write_segments
 from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.process.api_client import calls
 from lnsim.stages.cluster.postgres import PostgresServer
-from node.backend.books.numbers import PER_S
+from node.backend.books.sequence_numbers import PER_S
 from node.backend.books.totals import DAY_S
 from node.backend.store.store import Store
 from node.backend.store.tables import LIVE_CHANNELS

@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 from node.backend.api import arguments
 from node.backend.api.payer import Payer
-from node.backend.books.numbers import PER_S
+from node.backend.books.sequence_numbers import PER_S
 from node.backend.channels.channels import ChannelRecord
 from node.backend.node import Node
 from node.backend.store.tables import LAST, PageRange, RowReader

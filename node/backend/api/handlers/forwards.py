@@ -12,7 +12,7 @@ from node.backend.api import arguments
 from node.backend.api.chunked import collect
 from node.backend.api.formats import format_scid
 from node.backend.api.handlers.base import Handlers
-from node.backend.books.numbers import PER_S
+from node.backend.books.sequence_numbers import PER_S
 from node.backend.channels.channels import ChannelRecord
 from node.backend.graph.policy_store import NOTHING, Scope, amounts_msat
 from node.backend.payments.interceptor import HeldForward

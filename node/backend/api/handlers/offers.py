@@ -13,7 +13,7 @@ from node.backend.api.handlers.payments import payment_info
 from node.backend.api.payer import payment_failure
 from node.backend.offers.fetching import fetch
 from node.backend.offers.issuing import OwnOffer
-from node.backend.offers.reach import OfferReachability
+from node.backend.offers.reachability import OfferReachability
 from node.backend.offers.refunding import OwnRefund
 from node.backend.store.identity import CHAIN_HASHES
 from node.errors import AlreadyDone, ErrorCode, Invalid

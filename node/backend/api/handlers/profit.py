@@ -15,9 +15,9 @@ from node.backend.api.handlers.accounting import LedgerReader
 from node.backend.api.handlers.graph import alias_of
 from node.backend.api.profit_report import Observations, ProfitReportBuilder
 from node.backend.books import capital
-from node.backend.books.numbers import PER_S
 from node.backend.books.profit import ProfitTally
 from node.backend.books.segments import Period
+from node.backend.books.sequence_numbers import PER_S
 from node.backend.books.totals import DAY_S
 from node.backend.link.traffic import KEPT_SAMPLES
 from node.backend.peers.uptime import ChannelSpan

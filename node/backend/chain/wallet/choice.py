@@ -14,7 +14,7 @@ from node.backend.chain.wallet.birthday import height_before
 from node.backend.chain.wallet.builtin import BuiltinWallet
 from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.chain.wallet.stored import WalletScanState
-from node.backend.chain.watch import trail
+from node.backend.chain.watch import recent_blocks
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, Parameters
@@ -182,7 +182,9 @@ class WalletSelector:
             if (row := store.meta(FORGOTTEN_KEY)) is not None:
                 self._forgotten_height = msgpack.decode(row, type=int)
             elif is_older:
-                self._forgotten_height = max(0, (trail.load(store).height or 0) - trail.MAX_TRAIL)
+                self._forgotten_height = max(
+                    0, (recent_blocks.load(store).height or 0) - recent_blocks.MAX_TRAIL
+                )
                 store.commit([(META.put, [(FORGOTTEN_KEY, msgpack.encode(self._forgotten_height))])])
             return
         if is_older:

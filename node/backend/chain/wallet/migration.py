@@ -17,7 +17,7 @@ from msgspec import Struct, msgpack
 
 from node.backend.chain.bitcoind.bitcoind_wallet import unless_wallet_is_gone
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient, Outpoint
-from node.backend.chain.channels_on_chain import ChainService
+from node.backend.chain.chain_service import ChainService
 from node.backend.chain.publisher import CLAIM, FUNDING, SPLICE
 from node.backend.chain.wallet.builtin import BuiltinWallet
 from node.backend.chain.wallet.choice import WalletSelector

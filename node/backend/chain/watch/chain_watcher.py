@@ -16,8 +16,8 @@ from node.backend.chain.watch.block_follower import (
     SkippedBlock,
 )
 from node.backend.chain.watch.mempool_polling import MempoolPollScheduler
+from node.backend.chain.watch.recent_blocks import NOWHERE, ProcessedBlocks
 from node.backend.chain.watch.rescan import WATCHES_AT_ONCE, UnreadableBlocks, WatchRescanner
-from node.backend.chain.watch.trail import NOWHERE, ProcessedBlocks
 from node.backend.chain.watch.watches import (
     ConfirmWatch,
     Key,

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import assert_never
 
 from node.backend.chain.bitcoind.chain_client import Outpoint
-from node.backend.chain.watch import trail
+from node.backend.chain.watch import recent_blocks
 from node.backend.chain.watch.chain_watcher import ChainWatcher
 from node.backend.chain.watch.splice_inputs import SPLICE_INPUT, SpliceInputWatches
 from node.backend.chain.watch.watches import OutpointSpent, OutpointUnspent, TxConfirmed, TxReorged
@@ -93,7 +93,7 @@ class ChannelWatches:
 
     def search(self, record: ChannelRecord) -> None:
         """Rescan for the spend of a recovered channel's funding outputs. A restart repeats the rescan."""
-        self._journal.write(META.delete, trail.KEY)
+        self._journal.write(META.delete, recent_blocks.KEY)
         for each in fundings(record.channel):
             self._watch_funding(record, each, each.info.earliest_height)
 

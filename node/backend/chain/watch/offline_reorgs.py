@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Iterable
 
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainClient
-from node.backend.chain.watch.trail import MAX_TRAIL, ProcessedBlocks
+from node.backend.chain.watch.recent_blocks import MAX_TRAIL, ProcessedBlocks
 from node.backend.channels.channels import ChannelRecord
 from node.bitcoin.transaction import txid_of
 from node.channel import events as ev

@@ -8,7 +8,7 @@ from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Topology
-from node.backend.store import term
+from node.backend.store import lease_deadline
 
 pytestmark = pytest.mark.exploration
 
@@ -33,7 +33,7 @@ def test_the_standby_takes_over_where_it_has_to(name):
 
 
 def test_a_backend_that_sends_after_losing_its_lease_fails_the_run(monkeypatch):
-    monkeypatch.setattr(term, "MARGIN_SHARE", -2.0)
+    monkeypatch.setattr(lease_deadline, "MARGIN_SHARE", -2.0)
     result = run_world(under(CUT_OFF, topology=PAIR, duration_s=5.0), 11, ORIGIN, QuietDisplay())
     assert any("the backend of term 1 speaks to f" in each for each in result.complaints)
 

@@ -11,7 +11,7 @@ from node.backend.graph.graph_ages import GraphLagTracker
 from node.errors import Refused
 from node.link import messages as m
 from node.operations.durations import seconds
-from node.operations.table import frontends
+from node.operations.frontend_table import frontends
 
 
 class FakeNode:

@@ -12,7 +12,7 @@ from node.channel import events as ev
 from node.crypto.hashes import sha256
 from node.errors import Invalid
 from node.operations import daily, history, maintenance, profit, routing, wallet
-from node.operations.records import custom_records, purpose
+from node.operations.custom_records import custom_records, purpose
 from node.schema.opening import ChannelRequest
 
 LONG = "a description that is far too long for one line of any terminal, 漢字 included " * 2

@@ -10,7 +10,7 @@ from road import AMOUNT_MSAT, DELTA, FEE_MSAT, Road
 from node.backend.books import events
 from node.backend.books.books import Accounting
 from node.backend.books.events import DroppedEvents, EventBus, NodeEvent
-from node.backend.books.numbers import SequenceNumbers
+from node.backend.books.sequence_numbers import SequenceNumbers
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.crypto.hashes import sha256

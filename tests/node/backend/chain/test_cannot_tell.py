@@ -11,7 +11,7 @@ from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainUnav
 from node.backend.chain.channel_lookup import ScidLookup
 from node.backend.chain.commitment_fees import RECENT_FEERATES, CommitmentFeeUpdater
 from node.backend.chain.watch.offline_reorgs import reorg_events
-from node.backend.chain.watch.trail import MAX_TRAIL, NOWHERE
+from node.backend.chain.watch.recent_blocks import MAX_TRAIL, NOWHERE
 from node.channel import events as ev
 from node.channel.parameters import ChannelAcceptanceLimits
 

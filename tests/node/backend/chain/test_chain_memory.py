@@ -8,7 +8,7 @@ from crash_story import onion
 from msgspec.structs import replace
 
 from node.backend.chain.watch.offline_reorgs import reorg_events
-from node.backend.chain.watch.trail import NOWHERE, ProcessedBlocks
+from node.backend.chain.watch.recent_blocks import NOWHERE, ProcessedBlocks
 from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid_of
 from node.channel import events as ev
 from node.channel.commitments import published

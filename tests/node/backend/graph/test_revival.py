@@ -23,7 +23,7 @@ async def open_channel(town, opener, peer) -> None:
     ("margin_s", "within_s"), [(3_600, 20), (-99 * DAY_S, 20 + missed_gossip.UNKNOWN_PAUSE_S)]
 )
 def test_a_pruned_node_can_be_paid_soon_after_it_returns(monkeypatch, margin_s, within_s):
-    monkeypatch.setattr("node.gossip.revival.CLOCK_MARGIN_S", margin_s)
+    monkeypatch.setattr("node.gossip.zombie_channels.CLOCK_MARGIN_S", margin_s)
     monkeypatch.setattr("node.gossip.dedupe.ACCEPTED_FOR_S", 5)  # the weeks pass on the wall clock alone
 
     async def story(town) -> None:

@@ -6,7 +6,7 @@ from contextlib import aclosing
 from lsp_line import with_an_lsp
 from world_line import elapse
 
-from node.backend.lsp.held import RELEASE_BLOCKS
+from node.backend.lsp.held_forwards import RELEASE_BLOCKS
 from node.backend.peers.peer import EXPECTED_S
 
 

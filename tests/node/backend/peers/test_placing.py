@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from node.backend.graph.graph_ages import GraphLagTracker
-from node.backend.peers.placing import choose_frontend, dialling, is_reached
+from node.backend.peers.frontend_choice import choose_frontend, dialling, is_reached
 from node.config.tor import TorConfig
 from node.errors import Refused
 from node.link.messages import OWN_PROXY, PROXIES, DialPolicy

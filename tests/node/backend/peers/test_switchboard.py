@@ -6,7 +6,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from node.backend.books.events import EventBus
-from node.backend.books.numbers import SequenceNumbers
+from node.backend.books.sequence_numbers import SequenceNumbers
 from node.backend.link.session import Session, SessionState
 from node.backend.peers.checkpoints import SessionCheckpoints
 from node.backend.peers.dispatch import MAX_UNKNOWN_CHANNEL_MESSAGES

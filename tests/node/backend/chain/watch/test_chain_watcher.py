@@ -20,8 +20,8 @@ from node.backend.chain.watch.block_follower import (
     read_block,
 )
 from node.backend.chain.watch.mempool_polling import MAX_PATIENT
+from node.backend.chain.watch.recent_blocks import ProcessedBlocks
 from node.backend.chain.watch.rescan import WATCHES_AT_ONCE
-from node.backend.chain.watch.trail import ProcessedBlocks
 from node.backend.chain.watch.watches import NewTip, OutpointSpent, OutpointUnspent, TxConfirmed, TxReorged
 from node.bitcoin.block import (
     HEADER_SIZE,

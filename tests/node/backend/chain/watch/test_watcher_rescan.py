@@ -8,8 +8,8 @@ from watched_chain import START_S, Watch, funded, tip_of
 
 from lnsim.chain.embedded import EmbeddedBitcoind
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError
+from node.backend.chain.watch.recent_blocks import ProcessedBlocks
 from node.backend.chain.watch.rescan import MAX_SKIPPED, WATCHES_AT_ONCE
-from node.backend.chain.watch.trail import ProcessedBlocks
 from node.backend.chain.watch.watches import (
     NewTip,
     OutpointSpent,

@@ -38,13 +38,13 @@ from node.backend.chain.wallet.psbts import WalletPsbts
 from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.chain.wallet.spend_priority import SpendPriorityLock
 from node.backend.chain.wallet.unbroadcast_fundings import UnbroadcastFundings
-from node.backend.chain.watch import trail
+from node.backend.chain.watch import recent_blocks
 from node.backend.chain.watch.chain_watcher import ChainNotifications, ChainWatcher, RescanInProgress
 from node.backend.chain.watch.channel_watches import ChannelWatches
 from node.backend.chain.watch.former_height import HighestSeenHeight
 from node.backend.chain.watch.offline_reorgs import reorg_events
+from node.backend.chain.watch.recent_blocks import NOWHERE, ProcessedBlocks
 from node.backend.chain.watch.rescan import UnreadableBlocks
-from node.backend.chain.watch.trail import NOWHERE, ProcessedBlocks
 from node.backend.chain.watch.watches import Key, NewTip, OutpointSpent, OutpointUnspent, WatchNotification
 from node.backend.channels.batch import FundingRequests, FundingTxOptions
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
@@ -246,7 +246,7 @@ class ChainService:
         self.contributions.load(store)
         self.wallet.load(store)
         self.public.load(store)
-        self._trail = trail.load(store)
+        self._trail = recent_blocks.load(store)
         self._former_height.load(store, self.height, self._trail.height if self._channels.by_id else None)
         self.health.lost_blocks = self._former_height.missing(self.height)
 
@@ -351,7 +351,7 @@ class ChainService:
         match news:
             case ProcessedBlocks():  # stored with the rows that those blocks changed, or after them
                 if self._all_delivered:
-                    self._journal.write(META.put, trail.KEY, trail.encode(news))
+                    self._journal.write(META.put, recent_blocks.KEY, recent_blocks.encode(news))
                 if self._unrefreshed_blocks:
                     self._refresh()
                 keys = () if (unread := self.unread) is None else unread.keys

@@ -3,7 +3,7 @@
 from rich.text import Text
 
 from node.inputs.text import printable
-from node.operations.layout import ResponsiveTable
+from node.operations.terminal_tables import ResponsiveTable
 from node.schema.cluster import ClusterInfo, FrontendDetails
 
 COLUMNS = ("frontend", "state", "sessions", "in", "out", "version", "delay", "queue", "graph", "heard")
