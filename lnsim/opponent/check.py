@@ -319,7 +319,9 @@ class EconomicCheck:
                 and htlc
                 and self._is_open(htlc.spendable.outpoint, block)
             ):
-                miss_reason = self._interrupted(block) or self._in(block).claim(
+                is_own_fault = self._has_evicted_own_claim(htlc.spendable.outpoint, block)
+                miss_reason = None if is_own_fault else self._interrupted(block)
+                miss_reason = miss_reason or self._in(block).claim(
                     htlc.spendable.outpoint,
                     forward.incoming_expiry_height,
                     None if commitment.is_opponents else commitment,
@@ -397,6 +399,21 @@ class EconomicCheck:
         if block.height in self._down_heights:
             return MissReason.DOWNTIME
         return MissReason.CYCLING if block.evicted_late else None
+
+    def _has_evicted_own_claim(self, outpoint: Outpoint, block: MinedBlock) -> bool:
+        """Whether the node evicted its claim, which paid for this block, and sent no other. A restart is no excuse."""
+
+        def is_claim(tx: ChainTransaction) -> bool:
+            is_nodes = tx.txid not in self._chain.opponent_txids
+            return is_nodes and any(txin.outpoint == outpoint for txin in tx.inputs)
+
+        return not any(is_claim(entry.tx) for entry in block.mempool) and any(
+            is_claim(entry.tx) and entry.fee_sat >= entry.vsize * block.sat_per_vbyte
+            for broadcast in self._chain.broadcasts
+            if broadcast.is_nodes and broadcast.before.height == block.height
+            if not any(map(is_claim, broadcast.txs))
+            for entry in broadcast.evicted
+        )
 
     def _is_open(self, outpoint: Outpoint, block: MinedBlock) -> bool:
         """Whether no earlier block has spent it."""

@@ -127,6 +127,46 @@ def test_a_child_that_is_cycled_out_of_a_shared_anchor_is_back_before_the_next_b
     assert (outcome.violations, outcome.excused) == ((), ())
 
 
+@pytest.mark.parametrize(
+    "changes",
+    [
+        pytest.param(
+            {
+                "utxos_sat": (50_000_000, 25_000),
+                "estimate_share": 0.1,
+                "feerates": ((0, 20), (30, 3_000), (63, 20), (64, 100), (65, 40)),
+            },
+            id="after a missed block",
+        ),
+        pytest.param(
+            {
+                "utxos_sat": (50_000_000, 49_800),
+                "estimate_share": 0.5,
+                "feerates": ((0, 20), (30, 1_500), (64, 40)),
+                "actions": (OperatorAction(65, "restart"),),
+            },
+            id="after a restart",
+        ),
+    ],
+)
+def test_a_claim_that_doubts_the_estimate_leaves_another_its_last_block(changes):
+    """A spike delays the close until block 65 is the last for both claims.
+
+    The batch of the large HTLCs uses up the small UTXO, and the small HTLC's claim has the large one.
+    If the batch took that too, its version 3 change could not pay for the other claim in time.
+    """
+    (large,) = OWED.forwards
+    plan = replace(
+        OWED,
+        channels=(replace(PAYER, kind="zero_fee_commitments"), OWED.channels[1]),
+        forwards=(large, large, replace(large, sat=100_000)),
+        moves=(TIMEOUT,),
+        **changes,
+    )
+    outcome = run_plan(plan)
+    assert (outcome.violations, outcome.excused) == ((), ())
+
+
 def test_a_forward_is_not_failed_upstream_before_the_force_close_that_an_outage_has_delayed():
     assert run_plan(draw_plan(767)).violations == ()
 
