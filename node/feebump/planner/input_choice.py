@@ -184,6 +184,13 @@ class InputChooser:
                 kept, free, has_victims = [*kept, confirmed[0]], [*free, *confirmed[1:]], True
         # a replacement may add no unconfirmed input (BIP 125), but it may drop one for a better
         selection = select(requirement, kept, free)
+        if (
+            job.is_urgent  # a peer may evict an unconfirmed parent just before the last block
+            and selection is not None
+            and selection.feerate_per_kw >= requirement.feerate_per_kw
+            and selection.fee_sat >= replacement_sat(requirement, selection.weight)
+        ):
+            return selection
         if unconfirmed and not has_victims:
             selection = better(requirement, selection, select(requirement, [*kept, *unconfirmed], free))
         return selection

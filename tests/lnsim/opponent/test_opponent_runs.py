@@ -167,6 +167,39 @@ def test_a_claim_that_doubts_the_estimate_leaves_another_its_last_block(changes)
     assert (outcome.violations, outcome.excused) == ((), ())
 
 
+def test_an_urgent_replacement_drops_a_parent_that_the_payee_evicts_before_the_last_block():
+    """In a spike, the claim starts on the change of the other channel's HTLC-timeout, and is replaced once."""
+    (owed,) = OWED.forwards
+    last_block = EXPIRY_BLOCK - 1
+    preimage_claim = Move(
+        kind="claim",
+        channel=1,
+        first_block=last_block,
+        last_block=last_block,
+        chance=0.5,
+        is_last_moment=True,
+    )
+    plan = replace(
+        OWED,
+        seed=1,  # the move skips its turn, and is made at the last moment
+        utxos_sat=(50_000_000, *[120_000] * 12),
+        channels=(replace(PAYER, feerate_per_kw=2_500), replace(OWED.channels[1], silence="mute")),
+        forwards=(
+            replace(owed, sat=2_000_000),
+            replace(owed, sat=3_000_000, expiry_block=23, outcome="held"),
+        ),
+        feerates=((0, 1), (26, 8), (27, 2_560), (last_block, 20)),
+        estimate_share=0.25,
+        actions=(OperatorAction(26, "force_close"),),
+        moves=(preimage_claim, replace(TIMEOUT, first_block=EXPIRY_BLOCK)),
+        last_block=90,
+    )
+    outcome = run_plan(plan)
+    moved = next(n for n, line in enumerate(outcome.trace) if "the move claim of channel 1" in line)
+    assert "mined at 20 sat/vB" in outcome.trace[moved + 1]
+    assert (outcome.violations, outcome.excused) == ((), ())
+
+
 def test_a_forward_is_not_failed_upstream_before_the_force_close_that_an_outage_has_delayed():
     assert run_plan(draw_plan(767)).violations == ()
 

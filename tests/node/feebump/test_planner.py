@@ -312,6 +312,20 @@ def test_one_unconfirmed_utxo_is_cheaper_than_several_confirmed_but_too_risky_ne
     assert (change.utxo in bump.selection.inputs) == is_taken
 
 
+@pytest.mark.parametrize(("left", "utxos", "is_kept"), [(100, 8, True), (28, 8, False), (28, 1, True)])
+def test_a_replacement_near_the_deadline_drops_its_unconfirmed_utxo_if_confirmed_ones_suffice(
+    left, utxos, is_kept
+):
+    change = coin(1_000_000, 150)
+    change = replace(change, utxo=replace(change.utxo, ancestor_fee_sat=150 * 100))
+    before = at(20, change, htlcs=[htlc(900_000, left)])
+    after, small = broadcast(before, plan(before)), [coin(8_000) for _ in range(utxos)]
+    (bump,) = plan(at(40, *after.coins, *small, htlcs=after.htlcs)).bumps
+    assert bump.replaces
+    assert bump.selection.feerate_per_kw >= 10_000
+    assert (change.utxo in bump.selection.inputs) == is_kept
+
+
 @pytest.mark.parametrize(("sat_per_vbyte", "children"), [(1, 1), (10, 0)])
 def test_the_peers_idle_commitment_is_raised_only_to_the_feerate_of_our_sweep(sat_per_vbyte, children):
     idle = commitment(is_ours=False, fee_sat=281 * sat_per_vbyte)
