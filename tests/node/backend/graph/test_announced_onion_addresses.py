@@ -63,7 +63,7 @@ class World:
         self.announcer._updates[b"c" * 32] = b""  # a channel that is announced
         self.announcer.load(self)  # type: ignore[arg-type]  # a fake
         self.announcer.resume([])
-        self.once = IdempotencyKeys(self, self, None)  # type: ignore[arg-type]  # no call here has a key
+        self.idempotency = IdempotencyKeys(self, self, None)  # type: ignore[arg-type]  # no call here has a key
         self.commands = Commands(self)  # type: ignore[arg-type]  # a fake
 
     def may_speak(self) -> bool:
