@@ -262,7 +262,12 @@ class EconomicCheck:
             {height: miss_reason for height, miss_reason in incoming.items() if height >= race_height}
         )
         if _htlc_of(self._final_commitment(forward.source), forward) is None:
-            race = []  # the node has failed it upstream, so only the blocks before that count
+            # the node has failed it upstream, so the race is for the outgoing HTLC
+            late = self._chances(forward, forward.target, expiry_height - 1, self._chain.height)
+            closed = confirmed_commitment(self._chain, forward.target)
+            race = [
+                height for height in _missed(late) if closed and height > self._chain.heights[closed.txid]
+            ]
         text = f"the node lost a forward of {forward.sat:,} sat that expired at {expiry_height}"
         reasons = [
             f"it could have paid for {len(missed)} blocks from {missed[0]} on, {self._describe_state(peer, missed[-1])}"

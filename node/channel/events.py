@@ -83,6 +83,12 @@ class HtlcsProcessed(Struct, frozen=True):
     htlc_ids: tuple[int, ...]
 
 
+class HtlcFailedUpstream(Struct, frozen=True):
+    """The incoming HTLC of this forward is irrevocably failed, and this force close has yet to resolve the outgoing one."""
+
+    htlc_id: int
+
+
 class ProposeFeerate(Struct, frozen=True):
     """Send update_fee. Does nothing if we are not the opener or cannot afford the feerate."""
 
@@ -297,6 +303,7 @@ FundingEvent = (
     | FundingUnspent
 )
 ChainEvent = FundingEvent | NewBlock
+ForceCloseEvent = OutputSpent | OutputUnspent | HtlcFailedUpstream | RevocationLogLoaded
 SpliceCommand = (
     StartSplice
     | AbandonSplice
@@ -327,6 +334,7 @@ ChannelInput = (
     | FailMalformed
     | SendWithheldFailure
     | HtlcsProcessed
+    | HtlcFailedUpstream
     | ProposeFeerate
     | SignCommitment
     | StartMutualClose

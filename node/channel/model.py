@@ -509,7 +509,9 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     restart: RestartState = RestartState()
     failure: str = ""  # why it failed; sent again as an error to a peer that comes back
     spent: FundingSpend | None = None
-    given_up: tuple[int, ...] = ()  # offered HTLCs already reported as failed after a close
+    given_up: tuple[
+        int, ...
+    ] = ()  # offered HTLCs already reported as failed, or failed upstream, after a close
     height: int = 0  # of the newest block seen
     push_msat: int | None = None  # from the opener; None: opened by a release that did not store it
 

@@ -188,12 +188,8 @@ def _step(
             if splice is None:
                 return ch, ()
             return _step(ch, events.FundingConflictConfirmed(splice.outpoint), keys, policy)
-        case events.OutputSpent():
-            return spends.output_spent(ch, event, keys)
-        case events.OutputUnspent():
-            return spends.output_unspent(ch, event)
-        case events.RevocationLogLoaded(gone, commitment):
-            return spends.revoked_found(ch, gone, commitment)
+        case _ if isinstance(event, events.ForceCloseEvent):
+            return _on_force_close_event(ch, event, keys)
         case _ if isinstance(event, events.ChainEvent):
             return _take_follow_up_steps(_chain(ch, event, keys, policy), keys, policy)
         case _:
@@ -227,6 +223,20 @@ def _splice(
             return signatures.wallet_answered(ch, event, keys)
         case _:
             assert_never(event)
+
+
+def _on_force_close_event(
+    ch: Channel, event: events.ForceCloseEvent, keys: ChannelKeys
+) -> tuple[Channel, Effects]:
+    match event:
+        case events.OutputSpent():
+            return spends.output_spent(ch, event, keys)
+        case events.OutputUnspent():
+            return spends.output_unspent(ch, event)
+        case events.HtlcFailedUpstream(htlc_id):
+            return spends.note_failed_upstream(ch, htlc_id)
+        case events.RevocationLogLoaded(gone, commitment):
+            return spends.revoked_found(ch, gone, commitment)
 
 
 def _chain(

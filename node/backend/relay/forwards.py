@@ -173,6 +173,13 @@ class Forwarder:
             case _:
                 assert_never(effect)
 
+    def end(self, upstream: HtlcKey, *, is_fulfilled: bool) -> None:
+        """Delete the circuit of an incoming HTLC that is irrevocably removed."""
+        downstream = None if is_fulfilled else self.circuits.downstream(upstream)
+        self.circuits.end(upstream)
+        if downstream is not None and (record := self._channels.closing.get(downstream.channel_id)):
+            self._channels.apply_all([record], ev.HtlcFailedUpstream(downstream.htlc_id))
+
     def fail_stuck(self, height: int, unread: Collection[object]) -> None:
         """Fail back forwards that are stuck downstream, before the upstream channel has to close too."""
         for key, circuit in self.circuits:

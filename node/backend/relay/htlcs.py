@@ -376,7 +376,7 @@ class HtlcSwitch:
     def htlc_settled(self, record: ChannelRecord, effect: fx.ReceivedHtlcRemoved) -> None:
         """Delete the circuit of an incoming HTLC that is irrevocably removed."""
         key = HtlcKey(record.channel.channel_id, False, effect.htlc_id)
-        self.circuits.end(key)
+        self.forwards.end(key, is_fulfilled=effect.fulfilled)
         self._answers.forget(key)
         if self._events.has_htlc_readers:
             self._events.emit(

@@ -61,6 +61,9 @@ class ClaimableOutput(Struct, frozen=True, kw_only=True):
     pays: TxOut | None = None  # the output that the peer presigned; it must keep the input's index
     signature: bytes = b""  # the peer's
     has_second_penalty: bool = False  # the peer can only spend it to an output that we can take as well
+    is_failed_upstream: bool = (
+        False  # of an offered HTLC: the peer's claim with the preimage would be our loss
+    )
 
     @property
     def outpoint(self) -> tuple[bytes, int]:
@@ -133,10 +136,19 @@ def spendable_balance(ch: Channel) -> ClaimableOutput | None:
 def with_upstream_deadline(
     ch: Channel, claim: ClaimableOutput, is_forward: Callable[[int], bool]
 ) -> ClaimableOutput:
-    """Drop an HTLC timeout's deadline unless an upstream HTLC depends on it."""
+    """Drop an HTLC timeout's deadline unless an upstream HTLC depends on it, or was failed without it."""
     if claim.htlc_id is None or _is_awaited(ch.offered[claim.htlc_id], is_forward):
         return claim
+    if is_failed_upstream(ch, claim.htlc_id):
+        return replace(claim, is_failed_upstream=True)
     return replace(claim, deadline_height=None)
+
+
+def is_failed_upstream(ch: Channel, htlc_id: int) -> bool:
+    """Whether this offered HTLC is of a forward that can only be timed out or lost."""
+    htlc = ch.offered[htlc_id]
+    is_fulfilled = isinstance(htlc.resolution, FulfillResolution)
+    return htlc_id in ch.given_up and not htlc.is_own_payment and not is_fulfilled
 
 
 def _is_awaited(offered: Htlc, is_forward: Callable[[int], bool]) -> bool:

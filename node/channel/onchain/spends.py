@@ -26,7 +26,7 @@ from node.channel.model import (
     UpdateState,
 )
 from node.channel.onchain import revoked
-from node.channel.onchain.claims import ClaimableOutput, outputs, second_stage_script
+from node.channel.onchain.claims import ClaimableOutput, is_failed_upstream, outputs, second_stage_script
 from node.crypto.derivation import ChannelKeys
 from node.crypto.hashes import sha256
 
@@ -68,7 +68,9 @@ def watched_outputs(ch: Channel) -> dict[int, int]:
 
 def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Handle a spend (BOLT 5). A preimage counts at once, the spend itself only when confirmed."""
-    ch, effects = learn_preimages(ch, preimages(transaction.parse(event.tx)).values())
+    # after a failure upstream the preimage settles nothing, and our timeout may still win the output
+    contested = () if event.height else _failed_upstream_ids(ch, keys)
+    ch, effects = learn_preimages(ch, preimages(transaction.parse(event.tx)).values(), contested)
     if ch.spent is None:
         return ch, effects
     if not event.height:
@@ -90,6 +92,18 @@ def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> t
             spenders=ch.spent.spenders | {event.output_index: transaction.txid_of(event.tx)},
         )
     return replace(ch, spent=spent), effects or (StoreChannel(),)
+
+
+def note_failed_upstream(ch: Channel, htlc_id: int) -> tuple[Channel, Effects]:
+    if ch.phase is not ChannelLifecycle.FORCE_CLOSED or htlc_id not in _undecided_htlc_ids(ch):
+        return ch, ()
+    return replace(ch, given_up=(*ch.given_up, htlc_id)), (StoreChannel(),)
+
+
+def _failed_upstream_ids(ch: Channel, keys: ChannelKeys) -> Collection[int]:
+    """Of those that have an output in the confirmed commitment."""
+    htlc_ids = (claim.htlc_id for claim in outputs(ch, keys)) if ch.given_up else ()
+    return {htlc_id for htlc_id in htlc_ids if htlc_id is not None and is_failed_upstream(ch, htlc_id)}
 
 
 # bolt5.general.reorganisation
@@ -273,7 +287,9 @@ def preimages(tx: transaction.Transaction) -> dict[tuple[bytes, int], bytes]:
     return {outpoint: item for outpoint, item in shown if len(item) == PREIMAGE_SIZE}
 
 
-def learn_preimages(ch: Channel, preimages: Collection[bytes]) -> tuple[Channel, Effects]:
+def learn_preimages(
+    ch: Channel, preimages: Collection[bytes], ignored_ids: Collection[int] = ()
+) -> tuple[Channel, Effects]:
     """Record and report preimages learned outside normal operation, such as on chain.
 
     By hash, not by output: a commitment of any age may hold the HTLC, and of two with one hash the peer can take both.
@@ -282,7 +298,7 @@ def learn_preimages(ch: Channel, preimages: Collection[bytes]) -> tuple[Channel,
     offered, told = dict(ch.offered), list[Effect]()
     for htlc in ch.offered.values():
         resolution = known.get(htlc.payment_hash)
-        if resolution is None or htlc.resolution == resolution:
+        if resolution is None or htlc.resolution == resolution or htlc.id in ignored_ids:
             continue
         if ch.phase in ENDED or htlc.state <= UpdateState.COMMITTED:
             # otherwise the peer's update_fail_htlc is partly committed, and both sides must keep counting it

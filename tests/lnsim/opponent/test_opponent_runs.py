@@ -241,6 +241,12 @@ def test_a_seed_that_found_a_needless_risk_or_fee_is_clean(seed):
     assert run_plan(draw_plan(seed)).violations == ()
 
 
+def test_a_forward_that_was_failed_upstream_is_won_in_the_race_for_its_output():
+    outcome = run_plan(draw_plan(782))
+    assert (outcome.violations, outcome.excused) == ((), ())
+    assert not any("money_lost" in line for line in outcome.trace)
+
+
 @pytest.mark.parametrize(
     "seed",
     [

@@ -76,6 +76,35 @@ async def test_a_stuck_close_takes_no_second_channel_with_it(road):
     assert road.channel(alice).phase is ChannelLifecycle.NORMAL
 
 
+def is_timeout_in_mempool(road, outpoint) -> bool:
+    inputs = (txin for entry in road.bench.chain.chain.mempool for txin in entry.tx.inputs)
+    return any(txin.outpoint == outpoint and SECRET not in txin.witness for txin in inputs)
+
+
+@pytest.mark.parametrize("is_failed_upstream", [True, False])
+async def test_a_claim_with_the_preimage_is_outbid_only_once_the_forward_has_failed_upstream(
+    road, is_failed_upstream
+):
+    bench, alice, bob = road.bench, road.alice, road.bob
+    await road.forward(SECRET, ahead=AHEAD, delta=DELTA)
+    await close(bench, bob)
+    await empty(road, AHEAD + DELTA - deadlines.STUCK_FAILURE_BLOCKS - (0 if is_failed_upstream else 2))
+    assert bool(alice.told(fx.HtlcFailed)) == is_failed_upstream
+    ours = published(road.channel(bob), bench.record(bob).keys)
+    await block(road, ours)
+    bob.do(bob.half, ev.Fulfill(0, SECRET))
+    claim = seen(bob.half, ours, road.height)["success"]
+    mempool = bench.chain.chain.mempool
+    mempool.remove(mempool.spenders[claim.outpoint])
+    await send(bench, spending(bob.half, claim))
+    await bench.until(lambda: alice.told(fx.HtlcFulfilled) or is_timeout_in_mempool(road, claim.outpoint))
+    await mine(bench)
+    assert (claim.output_index in road.channel(bob).spent.preimage_outputs) != is_failed_upstream
+    assert claim.output_index in road.channel(bob).spent.outputs
+    assert bool(alice.told(fx.HtlcFulfilled)) != is_failed_upstream
+    assert bench.backend.books.totals.sum.lost_sat == 0
+
+
 async def test_an_htlc_that_no_commitment_has_an_output_for_waits_for_none(road):
     await road.forward(SECRET, 200_000)
     await close(road.bench, road.bob)

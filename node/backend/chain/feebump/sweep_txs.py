@@ -189,9 +189,11 @@ class SweepTxTracker:
 
     def is_left_to_peer(self, sweepable: SweepableOutput) -> bool:
         """Whether to leave the peer's spend alone, since it reveals a preimage that settles upstream."""
-        if sweepable.claim.htlc_id is not None:
-            self.delay_reasons[sweepable.claim.outpoint] = "claimed by the peer with the preimage"
-        return sweepable.claim.htlc_id is not None
+        claim = sweepable.claim
+        if claim.htlc_id is None or claim.is_failed_upstream:
+            return False
+        self.delay_reasons[claim.outpoint] = "claimed by the peer with the preimage"
+        return True
 
     def offered(self, outpoint: Outpoint, feerate_per_kw: int) -> None:
         """Record an attempted feerate. Only blocks above bitcoind's tip count as missed."""
