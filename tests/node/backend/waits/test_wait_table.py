@@ -11,15 +11,15 @@ import node.cli
 from node.backend import waits
 from node.backend.api import wait_alarms
 from node.channel.updates import awaited_responses
+from node.waits import channel_waits, waiting
 from node.waits.wait_table import WaitKind, WaitLimit
 
 NODE = Path(node.cli.__file__).parent
 
 
 def test_every_wait_has_code_that_detects_it():
-    sources = "".join(
-        path.read_text() for path in (*Path(waits.__file__).parent.glob("*.py"), Path(wait_alarms.__file__))
-    )
+    paths = [Path(module.__file__) for module in (channel_waits, waiting, wait_alarms)]
+    sources = "".join(path.read_text() for path in (*Path(waits.__file__).parent.glob("*.py"), *paths))
     named = {
         *re.findall(r"WaitKind\.([A-Z_]+)", sources),
         *(str(each).upper() for each in awaited_responses.__code__.co_consts),
