@@ -82,6 +82,8 @@ class Opponent:
             case "fulfill":
                 for payment_hash in self._preimages:
                     self.fulfill(peer, payment_hash)
+            case "reveal":
+                peer.reveal(self._preimages)
             case "resume":
                 peer.resume()
             case _:

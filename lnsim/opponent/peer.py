@@ -51,6 +51,7 @@ class OpponentPeer(ConnectionHandler):
         self._connection: LightConnection | None = None
         self._height = 0
         self._is_signing_held = False
+        self._has_node_failed = False  # the channel, by sending an error
 
     @property
     def channel(self) -> Channel:
@@ -113,6 +114,14 @@ class OpponentPeer(ConnectionHandler):
                 return True
         return False
 
+    def reveal(self, preimages: dict[bytes, bytes]) -> None:
+        """Send update_fulfill_htlc for each pending HTLC, once the node has failed the channel."""
+        if self._connection is None or not self.is_connected or not self._has_node_failed:
+            return
+        for htlc in self.channel.received.values():
+            message = bolt2.UpdateFulfillHtlc(self.channel.channel_id, htlc.id, preimages[htlc.payment_hash])
+            self._connection.send([encode(message)])
+
     def fulfill_and_withhold(self, preimages: dict[bytes, bytes]) -> None:
         """Fulfill these under one signature and say no more, which leaves it an unrevoked commitment with them."""
         self._is_signing_held = True
@@ -134,6 +143,8 @@ class OpponentPeer(ConnectionHandler):
             self._apply(*open_incoming(message, self._context(), self.keys, LIMITS))
         elif isinstance(message, OF_CHANNEL) and self._channel is not None:
             self.do(ev.MessageReceived(message))
+        elif isinstance(message, bolt1.Error):
+            self._has_node_failed = True
 
     def lost(self) -> None:
         self._connection = None

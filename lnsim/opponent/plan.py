@@ -15,7 +15,9 @@ from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS, CLOSE_FOR_OFFERED
 T = TypeVar("T")
 
 ChannelKind = Literal["anchors", "zero_fee_commitments", "static_remotekey"]
-MoveKind = Literal["publish", "confirm", "pin", "claim", "claim_all", "cycle", "reorg", "fulfill", "resume"]
+MoveKind = Literal[
+    "publish", "confirm", "pin", "claim", "claim_all", "cycle", "reorg", "fulfill", "reveal", "resume"
+]
 CommitmentChoice = Literal["first", "any", "latest", "heaviest"]
 PinShape = Literal["one", "count", "size", "fee"]
 ActionKind = Literal["withdraw", "withdraw_elsewhere", "force_close", "kill", "restart", "outage"]
@@ -174,9 +176,20 @@ def draw_plan(seed: int, wallet: str | None = None) -> RunPlan:
         ("small utxos", _with_small_utxos),
         ("idle child", _with_idle_child),
         ("reorgs", _with_reorgs),
+        ("late preimages", _with_late_preimages),
     ):
         plan = add(random.Random(f"opponent {seed} {name}"), plan, deadlines[PAYER])
     return plan
+
+
+def _with_late_preimages(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:
+    """The payee of a held HTLC sends its preimage after the close, once the node may have failed it upstream."""
+    held = [forward for forward in plan.forwards if forward.outcome == "held"]
+    if not held or draw.random() < 0.5:
+        return plan
+    first_block = held[0].expiry_block + plan.cltv_delta - draw.randrange(4)
+    reveal = Move(kind="reveal", channel=held[0].target, first_block=first_block, last_block=plan.last_block)
+    return replace(plan, moves=(replace(reveal, kind="resume"), reveal, *plan.moves))
 
 
 def _with_wallet_pins(draw: random.Random, plan: RunPlan, deadlines: _Deadlines) -> RunPlan:
