@@ -131,7 +131,8 @@ class Htlc(Struct, frozen=True, array_like=True):
     path_key: bytes | None = None
     # offered: the peer's fulfill or fail; received: ours, whether sent or not
     resolution: HtlcResolution | None = None
-    must_fail: bool = False  # received beyond our dust exposure, or after our shutdown
+    # received: beyond our dust exposure, or after our shutdown; offered, after a force close: failed upstream
+    must_fail: bool = False
     since_commitment: int = 0  # the first commitment of the peer that held it
     is_short_keysend: bool = False  # received and fulfilled: its deadline is CLOSE_FOR_KEYSEND_BLOCKS
     accountable: int | None = None  # bLIP 4: the offerer's signal, passed on and reported, never acted on
@@ -509,9 +510,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     restart: RestartState = RestartState()
     failure: str = ""  # why it failed; sent again as an error to a peer that comes back
     spent: FundingSpend | None = None
-    given_up: tuple[
-        int, ...
-    ] = ()  # offered HTLCs already reported as failed, or failed upstream, after a close
+    given_up: tuple[int, ...] = ()  # offered HTLCs already reported as failed after a close
     height: int = 0  # of the newest block seen
     push_msat: int | None = None  # from the opener; None: opened by a release that did not store it
 

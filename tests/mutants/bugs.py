@@ -326,7 +326,7 @@ BUGS = (
     Bug(
         "a preimage that is shown on the chain is not looked at",
         "channel/onchain/spends.py",
-        "    ch, effects = learn_preimages(ch, preimages(transaction.parse(event.tx)).values(), contested)\n    if ch.spent is None:",
+        "    ch, effects = learn_preimages(ch, preimages(transaction.parse(event.tx)).values(), lost_ids)\n    if ch.spent is None:",
         "    effects: Effects = ()\n    if ch.spent is None:",
     ),
     # the books

@@ -139,16 +139,9 @@ def with_upstream_deadline(
     """Drop an HTLC timeout's deadline unless an upstream HTLC depends on it, or was failed without it."""
     if claim.htlc_id is None or _is_awaited(ch.offered[claim.htlc_id], is_forward):
         return claim
-    if is_failed_upstream(ch, claim.htlc_id):
+    if ch.offered[claim.htlc_id].must_fail:
         return replace(claim, is_failed_upstream=True)
     return replace(claim, deadline_height=None)
-
-
-def is_failed_upstream(ch: Channel, htlc_id: int) -> bool:
-    """Whether this offered HTLC is of a forward that can only be timed out or lost."""
-    htlc = ch.offered[htlc_id]
-    is_fulfilled = isinstance(htlc.resolution, FulfillResolution)
-    return htlc_id in ch.given_up and not htlc.is_own_payment and not is_fulfilled
 
 
 def _is_awaited(offered: Htlc, is_forward: Callable[[int], bool]) -> bool:

@@ -26,7 +26,7 @@ from node.channel.model import (
     UpdateState,
 )
 from node.channel.onchain import revoked
-from node.channel.onchain.claims import ClaimableOutput, is_failed_upstream, outputs, second_stage_script
+from node.channel.onchain.claims import ClaimableOutput, outputs, second_stage_script
 from node.crypto.derivation import ChannelKeys
 from node.crypto.hashes import sha256
 
@@ -68,9 +68,8 @@ def watched_outputs(ch: Channel) -> dict[int, int]:
 
 def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
     """Handle a spend (BOLT 5). A preimage counts at once, the spend itself only when confirmed."""
-    # after a failure upstream the preimage settles nothing, and our timeout may still win the output
-    contested = () if event.height else _failed_upstream_ids(ch, keys)
-    ch, effects = learn_preimages(ch, preimages(transaction.parse(event.tx)).values(), contested)
+    lost_ids = _lost_htlc_ids(ch, keys, event)
+    ch, effects = learn_preimages(ch, preimages(transaction.parse(event.tx)).values(), lost_ids)
     if ch.spent is None:
         return ch, effects
     if not event.height:
@@ -97,13 +96,16 @@ def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> t
 def note_failed_upstream(ch: Channel, htlc_id: int) -> tuple[Channel, Effects]:
     if ch.phase is not ChannelLifecycle.FORCE_CLOSED or htlc_id not in _undecided_htlc_ids(ch):
         return ch, ()
-    return replace(ch, given_up=(*ch.given_up, htlc_id)), (StoreChannel(),)
+    offered = ch.offered | {htlc_id: replace(ch.offered[htlc_id], must_fail=True)}
+    return replace(ch, offered=offered), (StoreChannel(),)
 
 
-def _failed_upstream_ids(ch: Channel, keys: ChannelKeys) -> Collection[int]:
-    """Of those that have an output in the confirmed commitment."""
-    htlc_ids = (claim.htlc_id for claim in outputs(ch, keys)) if ch.given_up else ()
-    return {htlc_id for htlc_id in htlc_ids if htlc_id is not None and is_failed_upstream(ch, htlc_id)}
+def _lost_htlc_ids(ch: Channel, keys: ChannelKeys, event: events.OutputSpent) -> Collection[int | None]:
+    """The offered HTLCs whose outputs a confirmed spend takes with the preimage, if any was failed upstream."""
+    if not event.height or not any(htlc.must_fail for htlc in ch.offered.values()):
+        return ()
+    taken = preimages(transaction.parse(event.tx))
+    return {claim.htlc_id for claim in outputs(ch, keys) if claim.outpoint in taken}
 
 
 # bolt5.general.reorganisation
@@ -288,7 +290,7 @@ def preimages(tx: transaction.Transaction) -> dict[tuple[bytes, int], bytes]:
 
 
 def learn_preimages(
-    ch: Channel, preimages: Collection[bytes], ignored_ids: Collection[int] = ()
+    ch: Channel, preimages: Collection[bytes], lost_ids: Collection[int | None] = ()
 ) -> tuple[Channel, Effects]:
     """Record and report preimages learned outside normal operation, such as on chain.
 
@@ -298,8 +300,10 @@ def learn_preimages(
     offered, told = dict(ch.offered), list[Effect]()
     for htlc in ch.offered.values():
         resolution = known.get(htlc.payment_hash)
-        if resolution is None or htlc.resolution == resolution or htlc.id in ignored_ids:
+        if resolution is None or htlc.resolution == resolution:
             continue
+        if htlc.must_fail and htlc.id not in lost_ids:
+            continue  # the preimage settles nothing upstream, and our timeout may still win the output
         if ch.phase in ENDED or htlc.state <= UpdateState.COMMITTED:
             # otherwise the peer's update_fail_htlc is partly committed, and both sides must keep counting it
             # as failed

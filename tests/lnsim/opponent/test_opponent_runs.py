@@ -241,8 +241,14 @@ def test_a_seed_that_found_a_needless_risk_or_fee_is_clean(seed):
     assert run_plan(draw_plan(seed)).violations == ()
 
 
-def test_a_forward_that_was_failed_upstream_is_won_in_the_race_for_its_output():
-    outcome = run_plan(draw_plan(782))
+@pytest.mark.parametrize("reveals", [False, True])
+def test_a_forward_that_was_failed_upstream_is_won_in_the_race_for_its_output(reveals):
+    plan = draw_plan(782)
+    moves = tuple(move for move in plan.moves if move.kind != "reveal")
+    if reveals:
+        reveal = Move(kind="reveal", channel=0, first_block=88, last_block=93)
+        moves = (replace(reveal, kind="resume"), reveal, *moves)
+    outcome = run_plan(replace(plan, moves=moves))
     assert (outcome.violations, outcome.excused) == ((), ())
     assert not any("money_lost" in line for line in outcome.trace)
 

@@ -15,7 +15,7 @@ from node.channel.commitments import published
 from node.channel.feerates import with_recent_feerates
 from node.channel.model import ChannelLifecycle
 from node.channel.onchain.claim_witness import signed
-from node.channel.onchain.claims import claims
+from node.channel.onchain.claims import claims, with_upstream_deadline
 from node.channel.onchain.spends import IRREVOCABLE_BLOCKS, SMALL_OUTPUT_WAIT_BLOCKS
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.crypto.hashes import sha256
@@ -394,6 +394,28 @@ def test_a_preimage_after_a_failure_that_was_never_final_is_worth_the_htlc(kind,
     assert not any("success" in what for what in whats(bob))
     bob.do(ev.Fulfill(htlc_id, preimage(1)))
     assert any("success" in what for what in whats(bob))
+
+
+def test_the_preimage_of_forwards_that_failed_upstream_counts_only_for_the_output_that_it_takes():
+    pair = Pair().ready(ANCHORS)
+    alice, bob = pair.ends
+    taken, twin = pending(pair, 20_000_000, 30_000_000)
+    commitment = published(alice.channel, alice.keys)
+    for end in pair.ends:
+        confirm(end, commitment)
+    for htlc_id in (taken, twin):
+        alice.do(ev.HtlcFailedUpstream(htlc_id))
+    bob.do(ev.Fulfill(taken, preimage(1)))
+    success = take(bob, ["success"])
+
+    alice.do(ev.MessageReceived(bolt2.UpdateFulfillHtlc(alice.channel.channel_id, taken, preimage(1))))
+    spent_by(alice, success, 0)
+    assert not alice.told(fx.HtlcFulfilled)
+
+    spent_by(alice, success, CLOSED_AT + 1)
+    assert [effect.htlc_id for effect in alice.told(fx.HtlcFulfilled)] == [taken]
+    (timeout,) = [claim for claim in claims(alice.channel, alice.keys) if claim.htlc_id == twin]
+    assert with_upstream_deadline(alice.channel, timeout, lambda _: False).is_failed_upstream
 
 
 def test_a_transaction_that_takes_a_hundred_htlcs_is_read_once():
