@@ -66,7 +66,7 @@ class BumpBuilder:
             return None
         target_per_kw = target_feerate_per_kw(job, draft.planner_input)
         if not draft.is_due(job, current_per_kw, target_per_kw):
-            return None
+            return self._move_to_confirmed(job, current_per_kw, budget_sat)
         if job.commitment:
             draft.plan.due.add(job.commitment.outpoint)
         part, funded = job, self._first_way(job, current_per_kw, target_per_kw, budget_sat, goal_budget_sat)
@@ -93,6 +93,23 @@ class BumpBuilder:
         if funded is not None:
             draft.add(part, *funded)
         return funded[0] if funded else None
+
+    def _move_to_confirmed(
+        self, job: BumpJob, current_per_kw: int, budget_sat: int
+    ) -> FeeInputSelection | None:
+        """In its last blocks, replace a fee bump whose unconfirmed parent a peer could evict just before a block."""
+        pending = job.pending_bump
+        if pending is None or not job.is_last or not any(coin.ancestors for coin in pending.inputs):
+            return None
+        if pending.is_doubted or pending.descendant_fee_sat > pending.fee_sat:  # its descendants move first
+            return None
+        selection = self._inputs.select(job, current_per_kw, budget_sat, (pending,))
+        if selection is None or selection.feerate_per_kw < current_per_kw:
+            return None
+        if any(utxo.ancestor_weight for utxo in selection.inputs):
+            return None
+        self._draft.add(job, selection, (pending,))
+        return selection
 
     def _may_bump(self, job: BumpJob) -> bool:
         draft, request, pending_bump = self._draft, job.request, job.pending_bump

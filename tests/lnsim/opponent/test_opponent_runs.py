@@ -167,8 +167,9 @@ def test_a_claim_that_doubts_the_estimate_leaves_another_its_last_block(changes)
     assert (outcome.violations, outcome.excused) == ((), ())
 
 
-def test_an_urgent_replacement_drops_a_parent_that_the_payee_evicts_before_the_last_block():
-    """In a spike, the claim starts on the change of the other channel's HTLC-timeout, and is replaced once."""
+@pytest.mark.parametrize("spike_sat_per_vbyte", [2_560, 4_000])
+def test_an_urgent_claim_drops_a_parent_that_the_payee_evicts_before_the_last_block(spike_sat_per_vbyte):
+    """The claim starts on the change of the other channel's HTLC-timeout. The higher spike leaves it no rise."""
     (owed,) = OWED.forwards
     last_block = EXPIRY_BLOCK - 1
     preimage_claim = Move(
@@ -188,7 +189,7 @@ def test_an_urgent_replacement_drops_a_parent_that_the_payee_evicts_before_the_l
             replace(owed, sat=2_000_000),
             replace(owed, sat=3_000_000, expiry_block=23, outcome="held"),
         ),
-        feerates=((0, 1), (26, 8), (27, 2_560), (last_block, 20)),
+        feerates=((0, 1), (26, 8), (27, spike_sat_per_vbyte), (last_block, 20)),
         estimate_share=0.25,
         actions=(OperatorAction(26, "force_close"),),
         moves=(preimage_claim, replace(TIMEOUT, first_block=EXPIRY_BLOCK)),
