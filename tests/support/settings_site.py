@@ -119,12 +119,16 @@ class SettingsSite(JoinedCluster):
         await self.halt(host)
         await self.start(host)
 
+    async def _lose_disk(self, name: str) -> None:
+        """The hosts share this process, so a halted standby's last sync may still be writing in its thread."""
+        await self.runtime.run_blocking("cluster", lambda: shutil.rmtree(self.directory / name))
+
     async def add_host(self, name: str, **facts) -> Host:
         """As `lnnode join` leaves it. A member of that name is replaced."""
         if lost := next((host for host in self.hosts if host.name == name), None):
             await self.halt(lost)
             await self.api.remove(name=name)
-            shutil.rmtree(self.directory / name)
+            await self._lose_disk(name)
             self.hosts.remove(lost)
         joined = await self.join(await self.token("standby"), name)
         (self.directory / name / "seed").write_text(joined.seed)
@@ -135,7 +139,7 @@ class SettingsSite(JoinedCluster):
         """Every backend is down, and of this one's disk only the seed comes back."""
         directory = self.directory / host.name
         seed = (directory / "seed").read_bytes()
-        shutil.rmtree(directory)
+        await self._lose_disk(host.name)
         directory.mkdir()
         (directory / "seed").write_bytes(seed)
         host.own["cluster"]["name"], host.lines = host.name, {}
