@@ -350,6 +350,7 @@ class Frontend:
                 log.info("listening", address=listener.address, proxy=proxied and proxied.address)
         if self._accepts_new_peers():
             self.listening.set()
+            self.uplink.report_status()
 
     def _accepts_new_peers(self) -> bool:
         """Whether new peers may come in."""
@@ -440,6 +441,7 @@ class Frontend:
             return
         self.draining = DrainSchedule(self.runtime.monotonic(), over_s, len(self.connections))
         self._close_port()
+        self.uplink.report_status()
 
     async def leave(self) -> None:
         """Drain before shutdown, for the configured time."""

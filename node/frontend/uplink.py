@@ -231,6 +231,11 @@ class BackendLink(asyncio.Protocol):
         self._control(status)
         self.flush()
 
+    def report_status(self) -> None:
+        """For a change that the backend must not learn only with the next heartbeat."""
+        if self.welcomed is not None:
+            self._control(self._handler.status())
+
     def report_stop(self) -> None:
         """So that the backend does not blame the peers for the disconnections that follow."""
         if self.welcomed is not None:
@@ -353,7 +358,7 @@ class BackendLink(asyncio.Protocol):
                 [c.held() for c in self._handler.connections.values() if c.suspended]
             ):
                 self._control(part)
-        self._control(self._handler.status())  # so that the backend does not dial through a draining frontend
+        self.report_status()  # so that the backend does not dial through a draining frontend
 
     def _on_adopted(self, connection: PeerConnection, sequence: int) -> None:
         """Resume a held session: resend the peer's messages after `sequence` to the backend."""

@@ -55,3 +55,26 @@ async def test_a_frontend_that_is_told_to_end_drains_first_as_configured(site: S
 
     assert await site.backend.ended(ready.session) == "drained"
     assert not frontend.connections
+
+
+async def test_the_backend_hears_of_an_open_port_before_any_peer_and_without_a_heartbeat(
+    site: Site, monkeypatch
+):
+    """Else `lnnode cluster` shows "syncing" after `lnnode join` has said that the frontend serves."""
+    monkeypatch.setattr("node.frontend.frontend.TICK_INTERVAL_S", 3_600)
+
+    def reported():
+        status = site.backend.heard.of(FrontendStatus)[-1]
+        return status.ready, status.draining
+
+    frontend = await site.open()
+    await site.peer("first")
+    assert reported() == (True, False)
+
+    frontend.drain(60)
+    await site.backend.heard.until(lambda: reported() == (False, True))
+
+    frontend.drain(None)
+    await site.listening()
+    await site.peer("second")
+    assert reported() == (True, False)
