@@ -130,16 +130,21 @@ class Machine:
 
     def run(self, script: str, *, user: str = "", check: bool = True) -> subprocess.CompletedProcess:
         """What an operator types; both streams are in stdout."""
-        done = subprocess.run(
-            self.command("bash", "-eo", "pipefail", "-c", f"cd\n{script}", user=user),
-            check=False,
-            text=True,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            timeout=COMMAND_S,
-            env={"PATH": PATH, "HOME": "/home" if user else "/root"},
-        )
+        try:
+            done = subprocess.run(
+                self.command("bash", "-eo", "pipefail", "-c", f"cd\n{script}", user=user),
+                check=False,
+                text=True,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                timeout=COMMAND_S,
+                env={"PATH": PATH, "HOME": "/home" if user else "/root"},
+            )
+        except subprocess.TimeoutExpired as timeout:
+            printed = (timeout.stdout or b"").decode(errors="replace")
+            timeout.add_note(f"{self.name}# {script}\n{printed}\n{self.systemd.logs()}")
+            raise
         assert done.returncode == 0 or not check, (
             f"{self.name}# {script}\n{done.stdout}\n{self.systemd.logs()}"
         )

@@ -24,6 +24,7 @@ FRONTENDS = ("fe1-1", "fe2-1")
 TARGETS = ["10.0.0.5:8404", *(f"10.0.0.{number}:9740" for number in (11, 12, 21, 22))]
 
 
+@pytest.mark.timeout(600)  # it builds the wheel and the hosts, and a command's own timeout tells more
 async def test_it_comes_up_as_the_guide_says(site):
     assert len(site.guide.commands_of_ours("Start the cluster")) <= MAX_COMMANDS
     printed = await site.follow("Start the cluster")
