@@ -124,7 +124,8 @@ def receive_add(
     if ch.splicing.opening_reserves_sat is not None:
         for each in (ch, *fundings.on_candidates(ch)):
             totals = views.with_htlc(each.local_view, htlc, views.dust(ch, local=True), offered=False)
-            limits.check_received(each, htlc, totals)
+            if each is not ch and not limits.fits_pending_splice(each, totals):
+                return warn(ch, "the peer cannot afford this HTLC in the pending splice")
             if limits.exceeds_fee_share(each, totals, policy):
                 return warn(ch, "so many HTLCs at this fee rate leave too much of the splice to miners")
             dips_into_reserve |= limits.dips_into_reserve(each, totals)
@@ -375,8 +376,10 @@ def receive_update_fee(
     if ch.form.is_zero_fee:  # bolt2.update_fee.zero_fee
         return warn(ch, "update_fee on a channel with zero_fee_commitments")
     require_updating(ch)
+    limits.check_received_feerate(ch, message.feerate_per_kw)
     for each in (ch, *fundings.on_candidates(ch)):
-        limits.check_received_feerate(each, message.feerate_per_kw)
+        if each is not ch and not limits.peer_affords_feerate(each, message.feerate_per_kw):
+            return warn(ch, f"the peer cannot afford fee rate {message.feerate_per_kw} in the pending splice")
         reason = limits.feerate_rejection_reason(each, message.feerate_per_kw, policy)
         if reason:
             # BOLT 2, update_fee, leaves the choice: two honest estimates that differ for a moment close no channel

@@ -1,7 +1,9 @@
 """Splices in and out with Core Lightning and Eclair, begun by either side, with payments while they are unconfirmed."""
 
 import pytest
+from msgspec.structs import replace
 from neighbour import installed
+from peers import PaymentFailed
 from processes import until
 from scenes import GRAPH_S, OPEN_S, at_rest, closed, open_channel, pay_both_ways, reconnect, seen_by_both
 
@@ -200,3 +202,21 @@ async def test_the_peer_reconnects_before_its_user_has_signed(chain, cluster, fr
     await reconnect(node, friend)
     await splices.ours(50_000)
     assert await splices.lock(2) == (50_000, 50_000)
+
+
+async def test_payments_beyond_the_peers_pending_splice_out_fail_and_the_channel_goes_on(
+    chain, cluster, friend
+):
+    """Core Lightning offers them: one within its reserve, and one beyond its balance."""
+    splices = await opened(chain, cluster, friend, by_us=True)
+    await splices.theirs(-300_000)
+    splice, channel = await splices.pending(), await splices.channel()
+    left_sat = channel["remote_msat"] // 1_000 - (channel["capacity_sat"] - splice["capacity_sat"])
+    for amount_sat in (left_sat - 2_000, left_sat + 100_000):
+        invoice = await splices.node.invoice(amount_msat=1_000 * amount_sat)
+        (theirs,) = await friend.channels()
+        with pytest.raises(PaymentFailed):
+            await friend.pay_over(replace(theirs, channel_id="unchecked by the driver"), invoice["bolt11"])
+        await reconnect(splices.node, friend)
+        await at_rest(splices.node)
+    await splices.lock()

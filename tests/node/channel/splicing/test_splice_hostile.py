@@ -8,7 +8,7 @@ from splice_pair import ADDRESS, SPLICING, SplicePair
 from node.bitcoin.transaction import txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.fundings import is_withdrawn
+from node.channel.fundings import is_withdrawn, on_candidates
 from node.channel.model import NEVER_SPLICED, ChannelLifecycle
 from node.channel.opening import output_script
 from node.channel.splicing.negotiation import MAX_RESERVED_BLOCKS, MAX_TIMEOUTS
@@ -259,13 +259,49 @@ def test_an_htlc_within_a_raised_reserve_is_failed_back():
     assert [each.htlc.must_fail for each in pair.alice.told(fx.HtlcLockedIn)] == [False, True]
 
 
-def test_an_htlc_that_only_the_present_funding_can_pay_fails_the_channel():
+@pytest.mark.parametrize("is_opener", [True, False])
+def test_an_htlc_that_only_the_present_funding_can_pay_costs_the_connection_and_not_the_channel(is_opener):
+    """Core Lightning overlooks its pending splice-out. It cannot sign that HTLC, and drops it at the reconnection."""
+    pair = SplicePair()
+    payer, payee = pair.ends if is_opener else pair.ends[::-1]
+    pair.splice(payer, -300_000)
+    add = bolt2.UpdateAddHtlc(payer.channel.channel_id, 0, 350_000_000, bytes(32), HEIGHT + 99, ONION)
+    assert_warned(payee.get(add), "pending splice")
+    assert not payee.channel.received
+    pair.bounce()
+    pair.assert_healthy()
+
+
+@pytest.mark.parametrize("is_opener", [True, False])
+def test_an_htlc_within_the_reserve_of_a_pending_splice_is_failed_back(is_opener, monkeypatch):
+    """This one it can sign, and would retransmit on every connection."""
+    pair = SplicePair()
+    payer, payee = pair.ends if is_opener else pair.ends[::-1]
+    pair.splice(payer, -300_000)
+    (spliced,) = on_candidates(payer.channel)
+    with monkeypatch.context() as careless:
+        careless.setattr("node.channel.limits._check_own_balance", lambda *_, **__: None)
+        pair.add(payer, spliced.local_msat - 6_000_000)
+    pair.settle()
+    assert [locked.htlc.must_fail for locked in payee.told(fx.HtlcLockedIn)] == [True]
+    assert not payee.channel.failure
+
+
+def test_an_htlc_that_no_funding_can_pay_fails_the_channel():
     pair = SplicePair()
     pair.splice(pair.bob, -300_000)
     pair.alice.get(
-        bolt2.UpdateAddHtlc(pair.bob.channel.channel_id, 0, 200_000_000, bytes(32), HEIGHT + 99, ONION)
+        bolt2.UpdateAddHtlc(pair.bob.channel.channel_id, 0, 395_000_000, bytes(32), HEIGHT + 99, ONION)
     )
     assert "cannot afford" in pair.alice.channel.failure
+
+
+def test_a_feerate_that_only_the_present_funding_can_pay_costs_the_connection_and_not_the_channel():
+    pair = SplicePair()
+    pair.splice(pair.alice, -580_000)
+    assert_warned(pair.bob.get(bolt2.UpdateFee(pair.bob.channel.channel_id, 20_000)), "pending splice")
+    pair.bounce()
+    pair.assert_healthy()
 
 
 def test_the_peer_repeats_our_aborted_splice_out_as_its_own():
