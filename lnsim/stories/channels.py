@@ -1,6 +1,6 @@
 """The channels of a story: what each node says of them, and what the steps so far imply."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Set
 
 from msgspec import Struct, field
 
@@ -54,10 +54,12 @@ class StoryChannel(Struct, eq=False):
             if view.offered or view.received:
                 yield f"{self} has {view.offered} offered and {view.received} received HTLCs at {side}"
 
-    def wrong_balances(self, within_msat: int) -> Iterator[str]:
+    def wrong_balances(self, within_msat: int, early_sides: Set[Side]) -> Iterator[str]:
+        """`early_sides` count their splice before it is locked, so the two nodes may mean different fundings."""
+        is_comparable = self.splicers.isdisjoint(early_sides)
         for side, view in self.views.items():
             peers_msat = self.views[other(side)].remote_msat
-            if abs(view.local_msat - peers_msat) > within_msat:
+            if is_comparable and abs(view.local_msat - peers_msat) > within_msat:
                 yield f"{self}: {side} says it has {view.local_msat:,} msat, and its peer says {peers_msat:,}"
             expected_msat = self.expected_msat.get(side, view.local_msat)
             if abs(view.local_msat - expected_msat) > within_msat:

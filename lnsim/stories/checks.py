@@ -19,8 +19,10 @@ RETRY_S = 2.0
 QUIESCENCE_S = 60.0  # BOLT 2: with HTLCs pending, a node must disconnect after so long
 TEST_PAYMENT_MSAT = 5_000_000
 CHANNEL_ID = re.compile(r"\b(?!0{64})[0-9a-f]{64}\b")
-# BOLT 1 lets a node limit the size of peer storage; LDK says so by a warning.
-PEER_STORAGE_WARNING = re.compile(r"(?i)warning.*peer.storage")
+# BOLT 1 lets a node limit peer storage by size, or to peers with channels; LDK says so by a warning.
+PEER_STORAGE_WARNING = re.compile(
+    r"Supports only data up to \d+ bytes in peer storage|Ignoring peer_storage message"
+)
 
 # The checks, as a failure names them.
 CRASH = "no process ends by itself"
@@ -56,6 +58,7 @@ class StoryChecks:
         self._payments = payments
         self._follower = follower
         self._within_msat = 2 * max(driver.within_msat for driver in network.drivers.values())
+        self._early_sides = {side for side in SIDES if network.drivers[side].counts_unlocked_splice}
         self._may_hang_up = self._may_log_errors = self._has_lost_channel = False
 
     def expect(self, steps: Sequence[Step]) -> None:
@@ -129,7 +132,7 @@ class StoryChecks:
         for channel in self._channels.live:
             yield from channel.unusable()
         for channel in self._without_holds():
-            yield from list(channel.pending()) or channel.wrong_balances(self._within_msat)
+            yield from list(channel.pending()) or channel.wrong_balances(self._within_msat, self._early_sides)
 
     async def confirmed(self, mine: Callable[[], Awaitable[None]]) -> None:
         """Mine whatever is broadcast, until every open, splice and close has taken effect at both nodes."""

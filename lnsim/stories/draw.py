@@ -22,16 +22,16 @@ SLOW_S = 70.0  # beyond the minute after which quiescence may end and a ping goe
 
 def draw_story(first: str, second: str, seed: int, *, embedded_chain: bool = False) -> Story:
     chance = random.Random(f"story {seed}")
-    a, b = _node(first, chance), _node(second, chance)
+    a, b = _node(first, second, chance), _node(second, first, chance)
     cast = Story(a=a, b=b, dialer=chance.choice(SIDES), embedded_chain=embedded_chain, steps=())
     return replace(cast, steps=tuple(StepDrawer(cast, chance).steps()))
 
 
-def _node(implementation: str, chance: random.Random) -> StoryNode:
+def _node(implementation: str, peer: str, chance: random.Random) -> StoryNode:
     rows = IMPLEMENTATIONS[implementation].options
-    return StoryNode(
-        implementation, tuple(chance.choice(row) for row in rows if chance.random() < OPTION_CHANCE)
-    )
+    options = [chance.choice(row) for row in rows if chance.random() < OPTION_CHANCE]
+    refused = IMPLEMENTATIONS[peer].refused_options
+    return StoryNode(implementation, tuple(option for option in options if option not in refused))
 
 
 class StepDrawer:

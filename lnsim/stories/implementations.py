@@ -22,6 +22,7 @@ class Implementation(NamedTuple):
     log: str = ""  # its file in the data directory, if it does not log to stdout or stderr
     dual_funding: str = ""  # the option that turns it on
     replaces_splices: bool = True  # else it is not drawn to splice while a splice is pending
+    refused_options: Sequence[str] = ()  # of its peer, with which it takes no channel; they are not drawn
 
 
 def _values(name: str, *values: object) -> list[str]:
@@ -88,17 +89,34 @@ IMPLEMENTATIONS: Mapping[str, Implementation] = {
     ),
     "eclair": Implementation(
         EclairDriver,
-        ("features.option_dual_fund=disabled",),
+        (
+            "features.option_dual_fund=disabled",
+            "features.option_simple_taproot=disabled",  # it needs option_simple_close
+            "channel.max-restart-watch-delay=1 second",
+            "router.channel-exclude-duration=1 second",
+        ),
         (
             _values("channel.max-accepted-htlcs", 5, 483),
             _values("channel.htlc-minimum-msat", 1_000),
             _values("channel.dust-limit-satoshis", 1_000),
             _values("channel.to-remote-delay-blocks", 144, 2_016),
+            _values("channel.reserve-to-funding-ratio", 0.05),
+            ["channel.require-confirmed-inputs-for-dual-funding=true"],
+            ["features.option_dual_fund=optional"],  # its default
+            ["features.option_simple_close=disabled"],
+            ["features.option_upfront_shutdown_script=optional"],
+            ["features.option_provide_storage=optional"],
         ),
         r"peer sent (warning|error)",
+        dual_funding="features.option_dual_fund=optional",
         log="eclair.log",
     ),
     "ldk-node": Implementation(
-        LdkNodeDriver, (), (['store="files"'],), r"Got (warning|Err) message", log="ldk_node.log"
+        LdkNodeDriver,
+        (),
+        (['store="files"'],),
+        r"Got (warning|Err) message",
+        log="ldk_node.log",
+        refused_options=("channels.dust_limit_sat=1000", "channel.dust-limit-satoshis=1000"),
     ),
 }

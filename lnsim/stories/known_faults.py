@@ -3,7 +3,7 @@
 import re
 from typing import NamedTuple
 
-from lnsim.stories.checks import CONFIRMED, CRASH, HANGUP, LOGGED_ERROR
+from lnsim.stories.checks import AT_REST, CONFIRMED, CRASH, HANGUP, LOGGED_ERROR
 
 
 class KnownFault(NamedTuple):
@@ -35,7 +35,7 @@ KNOWN_FAULTS = (
     KnownFault(
         "cln",
         (LOGGED_ERROR, CRASH),
-        r"(?s)splice_update_get_result.*plugin-spenderp: Plugin marked as important",
+        r"(?s)(splice_update|stfu_channels)_get_result.*plugin-spenderp: Plugin marked as important",
         "it crashes when a reconnection interrupts its `splicein` or `spliceout`",
     ),
     KnownFault(
@@ -43,6 +43,36 @@ KNOWN_FAULTS = (
         (LOGGED_ERROR,),
         r"(?s)peer_out WIRE_TX_INIT_RBF.*peer_in WIRE_TX_ABORT.*sent I needed to abort a splice where I have",
         "it force-closes when its replacement of a splice is refused",
+    ),
+    KnownFault(
+        "cln",
+        (LOGGED_ERROR,),
+        r"(?s)peer_in WIRE_TX_SIGNATURES((?!peer_in).)*sent I needed to abort a splice where I have",
+        "it force-closes when its splice command fails just after the peer's splice",
+    ),
+    KnownFault(
+        "cln",
+        (LOGGED_ERROR,),
+        r"channel_txs fails to amount_msat_add_sat_s64 \S+ \+ -\d+",
+        "it offers an HTLC that its pending splice-out cannot pay",
+    ),
+    KnownFault(
+        "cln",
+        (LOGGED_ERROR, HANGUP),
+        r"(?s)We are initiating tx_abort((?!peer_in WIRE_TX_ABORT|WIRE_INIT).)*peer_in WIRE_(UPDATE_|REVOKE_AND_ACK)",
+        "it drops the updates that cross the `tx_abort` of a failed splice command",
+    ),
+    KnownFault(
+        "eclair",
+        (LOGGED_ERROR,),
+        r"cannot do splice: insufficient funds",
+        "it warns and hangs up when it cannot afford its own splice-out",
+    ),
+    KnownFault(
+        "ldk-node",
+        (LOGGED_ERROR, AT_REST),
+        r"A ChannelManager is stale compared to the current ChannelMonitor",
+        "killed during an update, it force-closes the channel",
     ),
 )
 

@@ -140,6 +140,7 @@ class CoreLightningDriver(NodeDriver):
 
     async def pay_over(self, channel: PeerChannel, bolt11: str) -> SettledPayment:
         invoice, scid = read_invoice(bolt11), channel.short_channel_id or 0
+        await self._check_pending_splices(channel, invoice.amount_msat or 0)
         hop = {
             "id": channel.node_id,
             "channel": f"{scid >> 40}x{scid >> 16 & 0xFFFFFF}x{scid & 0xFFFF}",
@@ -152,6 +153,14 @@ class CoreLightningDriver(NodeDriver):
             "sendpay", route=[hop], payment_hash=payment_hash, payment_secret=secret, **metadata
         )
         return await self._paid("waitsendpay", payment_hash=payment_hash)
+
+    async def _check_pending_splices(self, channel: PeerChannel, amount_msat: int) -> None:
+        """26.06 would offer an HTLC that its pending splice-out cannot pay, and crash as it signs."""
+        for found in (await self.call("listpeerchannels", id=channel.node_id))["channels"]:
+            out_sat = max((-splice["splice_amount"] for splice in found.get("inflight", ())), default=0)
+            is_spliced_out = found.get("channel_id") == channel.channel_id and out_sat > 0
+            if is_spliced_out and amount_msat > found["spendable_msat"] - 1_000 * out_sat:
+                raise PaymentFailed("its pending splice-out leaves too little", [])
 
     async def splice(self, channel_id: str, amount_sat: int) -> None:
         method = "splicein" if amount_sat > 0 else "spliceout"

@@ -21,7 +21,9 @@ COINS = 10  # of a wallet, so that several channels can be funded from confirmed
 PAYMENT_S = 60
 ROUTE_S = 30.0
 CALL_S = 90.0
+MAX_POLL_S = 2.0  # for the outcome of a payment, of which dozens may be held
 SAT = 1_000
+ANCHORS_SAT = 660  # both; the opener pays them
 # The fee limit of a payment. These nodes default to a percentage, which is too little for small amounts.
 MAX_FEE_MSAT = 1_000_000
 
@@ -137,6 +139,7 @@ class NodeDriver(ABC):
     start_s: ClassVar[float] = 90.0  # most that it takes to be ready
     within_msat: ClassVar[int] = 0  # how exactly it tells its balances
     chooses_channel: ClassVar[bool] = False  # in `pay_over`
+    counts_unlocked_splice: ClassVar[bool] = False  # in its balance, from the first confirmation on
 
     def __init__(
         self, path: str, name: str, directory: Path, bitcoind: BitcoindAccess, reserve: Reserve = any_port

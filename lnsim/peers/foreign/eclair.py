@@ -7,6 +7,9 @@ from typing import Any
 import aiohttp
 
 from lnsim.peers.foreign.driver import (
+    ANCHORS_SAT,
+    MAX_POLL_S,
+    SAT,
     BitcoindWalletDriver,
     GraphEdge,
     Json,
@@ -14,6 +17,7 @@ from lnsim.peers.foreign.driver import (
     PeerChannel,
     SentPayment,
     SettledPayment,
+    read_invoice,
 )
 from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.ports import LOOPBACK
@@ -23,6 +27,8 @@ PASSWORD = "lnsim"  # noqa: S105 - of an API on loopback, for as long as the run
 SENT_S = 60.0
 FUNDING_SAT_PER_VB = 5
 FUNDING_FEE_BUDGET_SAT = 50_000  # its default, 0.1% of the capacity, is too little for several inputs
+SPLICE_OUT_FEE_SAT = 910  # at its fixed feerate on regtest
+COMMITMENT_WEIGHT, HTLC_WEIGHT = 1_124, 172  # BOLT 3, with anchors
 # by our names; the second needs `features.zero_fee_commitments` among its settings
 TYPES = {"anchors": "anchor_outputs_zero_fee_htlc_tx", "zero_fee_commitments": "zero_fee_commitments"}
 WARNINGS_ONLY = """<configuration>
@@ -175,18 +181,30 @@ class EclairDriver(BitcoindWalletDriver):
             ended["paymentHash"], ended["paymentPreimage"], ended["fees"], len(ended["parts"])
         )
 
+    async def pay_over(self, channel: PeerChannel, bolt11: str) -> SettledPayment:
+        """One HTLC to the channel's peer: `payinvoice` would split what does not fit."""
+        route, amount_msat = f"{self.node_id},{channel.node_id}", read_invoice(bolt11).amount_msat
+        begun = await self.call("sendtoroute", invoice=bolt11, nodeIds=route, amountMsat=amount_msat)
+        return await self._outcome(begun["parentId"])
+
     async def keysend(self, node_id: str, amount_msat: int) -> SettledPayment:
-        number = await self.call("sendtonode", nodeId=node_id, amountMsat=amount_msat)
+        return await self._outcome(await self.call("sendtonode", nodeId=node_id, amountMsat=amount_msat))
+
+    async def _outcome(self, payment_id: str) -> SettledPayment:
         last: Json = {}
 
         async def ended() -> bool:
-            last.update((await self.call("getsentinfo", id=number))[-1])
-            return bool(last["status"]["type"] != "pending")
+            for part in await self.call("getsentinfo", id=payment_id):
+                last.update(part)
+            return bool(last and last["status"]["type"] != "pending")
 
-        await wait_until(ended, SENT_S, f"{self.name}: keysend")
+        await wait_until(ended, SENT_S, f"{self.name}: payment {payment_id}", max_pause_s=MAX_POLL_S)
         status = last["status"]
         if status["type"] != "sent":
-            raise PaymentFailed(status["type"], status.get("failures", []))
+            failures = status.get("failures", [])
+            reason = "; ".join(failure["failureMessage"] for failure in failures) or status["type"]
+            is_remote = any(failure["failureType"] != "Local" for failure in failures)
+            raise PaymentFailed(reason, failures, is_remote=is_remote)
         return SettledPayment(last["paymentHash"], status["paymentPreimage"], status.get("feesPaid"))
 
     async def sent(self) -> list[SentPayment]:
@@ -212,10 +230,17 @@ class EclairDriver(BitcoindWalletDriver):
 
     async def splice(self, channel_id: str, amount_sat: int) -> None:
         if amount_sat > 0:
-            await self.call("splicein", channelId=channel_id, amountIn=amount_sat)
+            answer = await self.call("splicein", channelId=channel_id, amountIn=amount_sat)
         else:
+            # it checks this only once the channel is quiescent, and then warns its peer and hangs up
+            if -amount_sat > _largest_splice_out_sat(await self.call("channel", channelId=channel_id)):
+                raise CallFailed(f"{self.name}: splice: {-amount_sat} sat would not leave its reserve")
             address = await self.new_address()
-            await self.call("spliceout", channelId=channel_id, amountOut=-amount_sat, address=address)
+            answer = await self.call(
+                "spliceout", channelId=channel_id, amountOut=-amount_sat, address=address
+            )
+        if isinstance(answer, str):  # a refusal has the status 200 too
+            raise CallFailed(f"{self.name}: splice: {answer}")
 
     async def announced_nodes(self) -> list[str]:
         """The ids of the nodes whose node_announcement it has."""
@@ -231,10 +256,26 @@ class EclairDriver(BitcoindWalletDriver):
         ]
 
 
+def _largest_splice_out_sat(found: Json) -> int:
+    """It keeps its reserve or the commitment's cost, whichever is more, and not their sum."""
+    commitments = found["data"].get("commitments")
+    if not commitments:
+        return 0
+    params, latest = commitments["channelParams"], commitments["active"][0]
+    spec = latest["localCommit"]["spec"]
+    kept_sat = params["remoteParams"].get("initialRequestedChannelReserve_opt")
+    if kept_sat is None or latest["fundingTxIndex"]:
+        kept_sat = max(latest["fundingAmount"] // 100, latest["remoteCommitParams"]["dustLimit"])
+    if params["localParams"]["paysCommitTxFees"]:
+        weight = COMMITMENT_WEIGHT + HTLC_WEIGHT * len(spec["htlcs"])
+        kept_sat = max(kept_sat, ANCHORS_SAT + weight * spec["commitTxFeerate"] // 1_000)
+    return int(spec["toLocal"] // SAT - kept_sat - SPLICE_OUT_FEE_SAT)
+
+
 def _channel(found: Json) -> PeerChannel:
     commitments = found["data"].get("commitments", {})
-    (latest, *_) = commitments.get("active") or [{}]
-    spec = latest.get("localCommit", {}).get("spec", {})
+    (*_, locked) = commitments.get("active") or [{}]  # after those of pending splices
+    spec = locked.get("localCommit", {}).get("spec", {})
     htlcs = [
         (htlc.get("direction"), htlc.get("add", {}).get("amountMsat", 0)) for htlc in spec.get("htlcs", ())
     ]
@@ -243,17 +284,17 @@ def _channel(found: Json) -> PeerChannel:
         channel_id=found["channelId"],
         node_id=found["nodeId"],
         short_channel_id=None,
-        capacity_sat=latest.get("fundingAmount", 0),
+        capacity_sat=locked.get("fundingAmount", 0),
         local_msat=spec.get("toLocal", 0),
         remote_msat=spec.get("toRemote", 0),
         usable=found["state"] == "NORMAL",
         is_open=found["state"] in ("NORMAL", "OFFLINE", "SYNCING"),
         state=found["state"],
         channel_type="zero_fee_commitments"
-        if latest.get("commitmentFormat") == "zero_fee_commitments"
+        if locked.get("commitmentFormat") == "zero_fee_commitments"
         else "anchors",
         announced=commitments.get("channelParams", {}).get("channelFlags", {}).get("announceChannel", False),
-        funding=str(latest.get("fundingInput")),
+        funding=str(locked.get("fundingInput")),
         offered=ways.count("OUT"),
         received=ways.count("IN"),
         pending_msat=sum(msat for _, msat in htlcs),

@@ -6,8 +6,10 @@ from collections.abc import Sequence
 from typing import Any
 
 from lnsim.peers.foreign.driver import (
+    ANCHORS_SAT,
     CALL_S,
     MAX_FEE_MSAT,
+    MAX_POLL_S,
     PAYMENT_S,
     SAT,
     GraphEdge,
@@ -22,7 +24,6 @@ from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.waiting import wait_until
 
 MAX_ANSWER_BYTES = 1 << 24
-ANCHORS_SAT = 660  # the opener pays them, and LDK leaves them out of its balance
 
 
 class LdkNodeDriver(NodeDriver):
@@ -31,6 +32,7 @@ class LdkNodeDriver(NodeDriver):
     program = "ldk-node-peer"
     kinds = ("anchors",)
     within_msat = SAT
+    counts_unlocked_splice = True
 
     async def command(self) -> Sequence[str]:
         chain = self.bitcoin
@@ -102,6 +104,9 @@ class LdkNodeDriver(NodeDriver):
     async def close(self, channel_id: str, *, force: bool = False) -> None:
         await self.call("close", channel_id=channel_id, force=force)
 
+    async def splice(self, channel_id: str, amount_sat: int) -> None:
+        await self.call("splice", channel_id=channel_id, amount_sat=amount_sat)
+
     async def invoice(self, amount_msat: int | None, description: str = "") -> str:
         return str(await self.call("invoice", amount_msat=amount_msat, description=description))
 
@@ -130,7 +135,7 @@ class LdkNodeDriver(NodeDriver):
             end.update(next(each for each in await self.call("payments") if each["id"] == number))
             return bool(end["status"] != "pending")
 
-        await wait_until(ended, PAYMENT_S, f"{self.name}: {command}")
+        await wait_until(ended, PAYMENT_S, f"{self.name}: {command}", max_pause_s=MAX_POLL_S)
         if end["status"] != "settled":
             raise PaymentFailed(end["reason"] or "failed", [])
         return SettledPayment(end["payment_hash"], end["preimage"], end["fee_msat"])
@@ -155,7 +160,7 @@ class LdkNodeDriver(NodeDriver):
 
 def _channel(found: Json) -> PeerChannel:
     """ldk-node does not report HTLCs, so balances are right only while none is in flight."""
-    local_sat = found["local_sat"] + ANCHORS_SAT * found["opener"]
+    local_sat = found["local_sat"] + ANCHORS_SAT * found["opener"]  # LDK leaves them out of its balance
     return PeerChannel(
         channel_id=found["channel_id"],
         node_id=found["node_id"],
@@ -169,4 +174,6 @@ def _channel(found: Json) -> PeerChannel:
         channel_type="anchors",
         announced=found["announced"],
         funding=str(found["funding"]),
+        reserve_sat=found.get("reserve_sat"),
+        spendable_msat=found.get("spendable_msat"),
     )

@@ -115,3 +115,22 @@ def test_a_known_fault_needs_its_implementation_its_check_and_its_log_lines():
     assert (
         known_fault("cln", HANGUP, log.replace("18446744073709551615", "7")) == ""
     )  # sent, and not answered
+
+
+def test_no_option_is_drawn_with_which_the_peer_takes_no_channel():
+    def drawn(peer):
+        return {option for seed in range(50) for option in draw_story(OURS, peer, seed).a.options}
+
+    assert drawn("lnd") - drawn("ldk-node") == {"channels.dust_limit_sat=1000"}
+
+
+def test_only_a_message_between_a_tx_abort_and_its_echo_counts_as_dropped():
+    abort, echo, revocation = (
+        "peer_out WIRE_TX_ABORT\n",
+        "peer_in WIRE_TX_ABORT\n",
+        "peer_in WIRE_REVOKE_AND_ACK\n",
+    )
+    own = "We are initiating tx_abort for reason: requested by user\n"
+    assert "drops the updates" in known_fault("cln", HANGUP, own + abort + revocation + echo)
+    assert known_fault("cln", HANGUP, own + abort + echo + revocation) == ""
+    assert known_fault("cln", HANGUP, echo + abort + revocation) == ""  # it was the one to echo
