@@ -196,7 +196,9 @@ def receive_reestablish(
         return outdated(ch)  # bolt2.channel_reestablish.late
     message = reconnection.normalised(ch, message)
     # bolt2.channel_reestablish.no_commitment
-    if not message.next_commitment_number and ch.phase is not ChannelLifecycle.CLOSING:
+    if not message.next_commitment_number:
+        if ch.phase is ChannelLifecycle.CLOSING:  # LDK forgets a channel as soon as its close is signed
+            return disconnected(ch)
         return force_close(ch, keys, "the peer has lost all data of this channel")
     resend_revocation = _lacks_revocation(ch, message, keys)
     # Core Lightning would disconnect at a retransmitted signature for that fee update, on every connection

@@ -77,11 +77,20 @@ def _pay_more(
         )
     if not ch.features.simple_close or ch.link is not PeerConnectivity.ONLINE or not ch.closing.started:
         raise Refused("the close cannot be renegotiated now")
-    if ch.closing.offer is not None:  # bolt2.closing_complete.our_next
+    offer = ch.closing.offer
+    if offer is not None and (offer.locktime >= ch.height or script != ch.closing.local_script):
         raise Refused("the peer has not answered our last closing_complete")
     closing = replace(ch.closing, feerates=event.feerates, local_script=script, began_height=ch.height)
-    after, effects = begin_simple(replace(ch, closing=closing), keys)
+    after, effects = _offer_again(replace(ch, closing=closing), keys)
     return after, (*effects, CommandReply(event.command_id))
+
+
+def _offer_again(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
+    """Send closing_complete at the new feerate; on the next connection, if the last one is unanswered."""
+    assert ch.closing is not None, "a negotiation has begun"
+    if ch.closing.offer is None:  # bolt2.closing_complete.our_next
+        return begin_simple(ch, keys)
+    return ch, (StoreChannel(), DisconnectPeer("to agree on another closing fee"))
 
 
 def bump_or_force_close(
@@ -100,7 +109,7 @@ def bump_or_force_close(
         ch.features.simple_close
         and ch.link is PeerConnectivity.ONLINE
         and closing.started
-        and not closing.offer
+        and (closing.offer is None or closing.offer.locktime + 1 < ch.height)  # or its answer is on the way
     )
     since = max(closing.agreed_height, closing.raised_height)
     if (
@@ -112,7 +121,7 @@ def bump_or_force_close(
     raised = replace(
         closing, feerates=replace(fee_range, preferred_per_kw=wanted_per_kw), raised_height=ch.height
     )
-    return begin_simple(replace(ch, closing=raised), keys)
+    return _offer_again(replace(ch, closing=raised), keys)
 
 
 def negotiation_timeout_reason(ch: Channel, policy: ChannelAcceptanceLimits) -> str:
