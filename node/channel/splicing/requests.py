@@ -299,7 +299,21 @@ def amount_rejection_reason(
             feerate_per_kw, policy, sat, form=ch.form, untrimmed_count=count
         ):
             return f"the commitment's fee would be too much of a channel of {sat:,} sat"
+        if _freezes_our_balance(after, policy):
+            reserve_sat = after.remote.channel_reserve_sat
+            return f"a channel of {sat:,} sat leaves no room above our reserve of {reserve_sat:,} sat"
     return ""
+
+
+def _freezes_our_balance(after: Channel, policy: ChannelAcceptanceLimits) -> bool:
+    """Whether we have more than the new capacity's reserve, but could never exceed that of the opening, which we keep."""
+    reserve_sat = after.remote.channel_reserve_sat
+    new_reserve_sat = max(after.funding_sat // RESERVE_SHARE, after.remote.dust_limit_sat)
+    if min(reserve_sat, after.local_msat // SAT) <= new_reserve_sat:
+        return False
+    feerate_per_kw = policy.fee_spike_factor * views.next_feerate_per_kw(after, local=True)
+    free_sat = after.funding_sat - reserve_sat - after.local.channel_reserve_sat
+    return free_sat * SAT <= views.cost_msat(after, feerate_per_kw, 2)
 
 
 def with_opening_reserves(ch: Channel) -> Channel:

@@ -1,7 +1,7 @@
 """A peer that breaks the rules of splicing gets tx_abort or a warning, and the channel goes on."""
 
 import pytest
-from channel_pair import HEIGHT, ONION, funding_tx
+from channel_pair import HEIGHT, ONION, funding_tx, params
 from msgspec.structs import replace
 from splice_pair import ADDRESS, SPLICING, SplicePair
 
@@ -302,6 +302,21 @@ def test_a_feerate_that_only_the_present_funding_can_pay_costs_the_connection_an
     assert_warned(pair.bob.get(bolt2.UpdateFee(pair.bob.channel.channel_id, 20_000)), "pending splice")
     pair.bounce()
     pair.assert_healthy()
+
+
+@pytest.mark.parametrize(("kept_sat", "is_accepted"), [(20_000, False), (60_000, True)])
+def test_a_splice_out_must_leave_room_above_the_reserve_that_we_keep_from_the_opening(kept_sat, is_accepted):
+    """Else our balance could never rise above it, and neither side could send in the end."""
+    pair = SplicePair(alice=params("alice", reserve_ppm=100_000), push_msat=70_000_000)
+    alice, bob = pair.ends
+    pair.start(alice, kept_sat - 930_000)
+    if not is_accepted:
+        assert_aborted(pair, bob, "reserve of 100,000 sat")
+        return
+    pair.settle()
+    pair.lock(alice.published("splice")[-1])
+    pair.pay(alice, 35_000_000)
+    pair.pay(bob, 5_000_000, seed=2)
 
 
 def test_the_peer_repeats_our_aborted_splice_out_as_its_own():
