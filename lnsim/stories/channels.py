@@ -1,6 +1,6 @@
 """The channels of a story: what each node says of them, and what the steps so far imply."""
 
-from collections.abc import Iterator, Mapping, Set
+from collections.abc import Iterator, Mapping
 
 from msgspec import Struct, field
 
@@ -54,7 +54,7 @@ class StoryChannel(Struct, eq=False):
             if view.offered or view.received:
                 yield f"{self} has {view.offered} offered and {view.received} received HTLCs at {side}"
 
-    def wrong_balances(self, within_msat: int, early_sides: Set[Side]) -> Iterator[str]:
+    def wrong_balances(self, within_msat: int, early_sides: set[Side]) -> Iterator[str]:
         """`early_sides` count their splice before it is locked, so the two nodes may mean different fundings."""
         is_comparable = self.splicers.isdisjoint(early_sides)
         for side, view in self.views.items():

@@ -11,7 +11,7 @@ from lnsim.stories.channels import StoryChannel, StoryChannels
 from lnsim.stories.fundings import FundingFollower
 from lnsim.stories.model import SIDES, Side, Step, other
 from lnsim.stories.network import POLL_S, StoryNetwork
-from lnsim.stories.payments import StoryPayments
+from lnsim.stories.payments import StoryPayments, above_reserve_sat
 
 PATIENCE_S = 90.0
 PAYMENT_PATIENCE_S = 60.0
@@ -171,7 +171,7 @@ class StoryChecks:
 
     async def carries_payments(self, channel: StoryChannel) -> None:
         """Each side in turn sends all that it can, the richer one first. The depleted channel must still work."""
-        richer = max(SIDES, key=lambda side: channel.views[side].local_msat)
+        richer = max(SIDES, key=lambda side: above_reserve_sat(channel.views[side]))
         for payer in (richer, other(richer)):
             await self._eventually(PAYMENTS, partial(self._unpaid, channel, payer), RETRY_S)
             await self.at_rest()

@@ -93,6 +93,7 @@ IMPLEMENTATIONS: Mapping[str, Implementation] = {
             "features.option_dual_fund=disabled",
             "features.option_simple_taproot=disabled",  # it needs option_simple_close
             "channel.max-restart-watch-delay=1 second",
+            "router.channel-spent-splice-delay=72",  # its default; else it prunes a channel before its splice locks
             "router.channel-exclude-duration=1 second",
         ),
         (

@@ -69,6 +69,13 @@ KNOWN_FAULTS = (
         "it warns and hangs up when it cannot afford its own splice-out",
     ),
     KnownFault(
+        "eclair",
+        (LOGGED_ERROR,),
+        r"(?s)OUT msg=ClosingSig.*IN msg=ClosingComplete.*OUT msg=Warning[^\n]*0x"
+        + b"invalid rbf attempt".hex(),
+        "it answers `closing_complete` after a reconnection with a warning",
+    ),
+    KnownFault(
         "ldk-node",
         (LOGGED_ERROR, AT_REST),
         r"A ChannelManager is stale compared to the current ChannelMonitor",

@@ -16,10 +16,14 @@ DESCRIPTION = "story"
 FIRST_KEPT_SAT, KEPT_GROWTH = 300, 1.35
 
 
+def above_reserve_sat(view: PeerChannel) -> int:
+    reserve_sat = view.capacity_sat // 100 if view.reserve_sat is None else view.reserve_sat
+    return view.local_msat // SAT - reserve_sat
+
+
 def descending_sat(view: PeerChannel) -> Iterator[int]:
     """Amounts from the whole balance above the reserve downwards, to find the most that a node lets go."""
-    reserve_sat = view.capacity_sat // 100 if view.reserve_sat is None else view.reserve_sat
-    free_sat, kept_sat = view.local_msat // SAT - reserve_sat, 0
+    free_sat, kept_sat = above_reserve_sat(view), 0
     while kept_sat < free_sat:
         yield free_sat - kept_sat
         kept_sat = min(max(FIRST_KEPT_SAT, int(kept_sat * KEPT_GROWTH)), kept_sat + 1 + free_sat // 8)
