@@ -88,6 +88,17 @@ def _least_reserve_msat(ch: Channel) -> int:
     return SAT * (sat if opening is None else min(sat, opening[0]))
 
 
+def _least_balance_msat(ch: Channel) -> int:
+    """What the peer's HTLC must leave it, or the channel fails.
+
+    With splices that is only an output, and an HTLC within the reserve is failed back: Core Lightning checks it against
+    the locked funding alone, and may retransmit it after the splice has locked.
+    """
+    if ch.splicing.opening_reserves_sat is None:
+        return _least_reserve_msat(ch)
+    return min(_least_reserve_msat(ch), SAT * max(ch.local.dust_limit_sat, ch.remote.dust_limit_sat))
+
+
 def dips_into_reserve(ch: Channel, view: CommitmentTotals) -> bool:
     """Whether a received HTLC, included in `view`, leaves the peer below its reserve after a splice."""
     cost_msat = 0 if ch.is_opener else _cost_msat(ch, view, local=True)
@@ -188,27 +199,14 @@ def check_received(ch: Channel, htlc: Htlc, view: CommitmentTotals) -> None:
         raise PeerFault("more HTLCs than we accept")
     if view.received_msat > ch.local.max_htlc_value_in_flight_msat:  # bolt2.update_add_htlc.value
         raise PeerFault("more in flight than we accept")
-    if not _peer_keeps(ch, view, _least_reserve_msat(ch)):  # bolt2.update_add_htlc.afford
+    cost_msat = 0 if ch.is_opener else _cost_msat(ch, view, local=True)
+    spare_msat = view.remote_msat - _least_balance_msat(ch)
+    # bolt2.update_add_htlc.afford
+    if spare_msat < cost_msat and (
+        ch.is_opener
+        or spare_msat < _foreseeable_cost_msat(ch, view, views.next_feerate_per_kw(ch, local=True))
+    ):
         raise PeerFault("the peer cannot afford this HTLC above its reserve")
-
-
-def fits_pending_splice(ch: Channel, view: CommitmentTotals) -> bool:
-    """Whether the peer still has an output in `view`, our commitment on an unlocked splice with its new HTLC.
-
-    Core Lightning checks an HTLC against the locked funding alone. One within the reserve is failed back.
-    """
-    dust_msat = SAT * max(ch.local.dust_limit_sat, ch.remote.dust_limit_sat)
-    return _peer_keeps(ch, view, min(dust_msat, _least_reserve_msat(ch)))
-
-
-def _peer_keeps(ch: Channel, view: CommitmentTotals, least_msat: int) -> bool:
-    """Whether it has so much in our commitment `view`, after the fee if it is the opener."""
-    spare_msat = view.remote_msat - least_msat
-    if ch.is_opener:
-        return spare_msat >= 0
-    if spare_msat >= _cost_msat(ch, view, local=True):
-        return True
-    return spare_msat >= _foreseeable_cost_msat(ch, view, views.next_feerate_per_kw(ch, local=True))
 
 
 def _foreseeable_cost_msat(ch: Channel, view: CommitmentTotals, feerate_per_kw: int) -> int:
@@ -282,16 +280,13 @@ def check_received_feerate(ch: Channel, feerate_per_kw: int) -> None:
     """Raise PeerFault if the peer may not send update_fee, or cannot afford this feerate."""
     if ch.is_opener:  # bolt2.update_fee.side
         raise PeerFault("update_fee from the one who does not pay it")
-    if not peer_affords_feerate(ch, feerate_per_kw):  # bolt2.update_fee.afford
-        raise PeerFault(f"the peer cannot afford fee rate {feerate_per_kw}")
-
-
-def peer_affords_feerate(ch: Channel, feerate_per_kw: int) -> bool:
     view = views.recounted(ch, feerate_per_kw, local=True)
     rising = feerate_per_kw > views.next_feerate_per_kw(ch, local=True)
     # an opener that is already below its reserve, as after a large push, may still lower the feerate
     reserve_msat = _least_reserve_msat(ch) if rising else 0
-    return view.remote_msat - reserve_msat >= _foreseeable_cost_msat(ch, view, feerate_per_kw)
+    # bolt2.update_fee.afford
+    if view.remote_msat - reserve_msat < _foreseeable_cost_msat(ch, view, feerate_per_kw):
+        raise PeerFault(f"the peer cannot afford fee rate {feerate_per_kw}")
 
 
 def feerate_rejection_reason(ch: Channel, feerate_per_kw: int, policy: ChannelAcceptanceLimits) -> str:

@@ -124,8 +124,10 @@ def receive_add(
     if ch.splicing.opening_reserves_sat is not None:
         for each in (ch, *fundings.on_candidates(ch)):
             totals = views.with_htlc(each.local_view, htlc, views.dust(ch, local=True), offered=False)
-            if each is not ch and not limits.fits_pending_splice(each, totals):
-                return warn(ch, "the peer cannot afford this HTLC in the pending splice")
+            if totals.remote_msat < 0:
+                # Core Lightning overlooks its pending splice-out. It cannot sign this, so a reconnection undoes it.
+                return warn(ch, "this HTLC exceeds the peer's balance in the pending splice")
+            limits.check_received(each, htlc, totals)
             if limits.exceeds_fee_share(each, totals, policy):
                 return warn(ch, "so many HTLCs at this fee rate leave too much of the splice to miners")
             dips_into_reserve |= limits.dips_into_reserve(each, totals)
@@ -376,10 +378,8 @@ def receive_update_fee(
     if ch.form.is_zero_fee:  # bolt2.update_fee.zero_fee
         return warn(ch, "update_fee on a channel with zero_fee_commitments")
     require_updating(ch)
-    limits.check_received_feerate(ch, message.feerate_per_kw)
     for each in (ch, *fundings.on_candidates(ch)):
-        if each is not ch and not limits.peer_affords_feerate(each, message.feerate_per_kw):
-            return warn(ch, f"the peer cannot afford fee rate {message.feerate_per_kw} in the pending splice")
+        limits.check_received_feerate(each, message.feerate_per_kw)
         reason = limits.feerate_rejection_reason(each, message.feerate_per_kw, policy)
         if reason:
             # BOLT 2, update_fee, leaves the choice: two honest estimates that differ for a moment close no channel

@@ -22,6 +22,7 @@ NEGOTIABLE = frozenset(
     {ChannelLifecycle.SHUTTING_DOWN, ChannelLifecycle.NEGOTIATING, ChannelLifecycle.CLOSING}
 )
 RAISE_BLOCKS = 6  # what a fee estimate aims at: a close that waits longer pays too little
+ANSWER_BLOCKS = 3  # after so many, a closing_complete is offered again; Eclair would refuse it sooner
 
 
 def shutdown(ch: Channel, event: events.StartMutualClose, keys: ChannelKeys) -> tuple[Channel, Effects]:
@@ -77,12 +78,16 @@ def _pay_more(
         )
     if not ch.features.simple_close or ch.link is not PeerConnectivity.ONLINE or not ch.closing.started:
         raise Refused("the close cannot be renegotiated now")
-    offer = ch.closing.offer
-    if offer is not None and (offer.locktime >= ch.height or script != ch.closing.local_script):
+    if _awaits_closing_sig(ch) or (ch.closing.offer is not None and script != ch.closing.local_script):
         raise Refused("the peer has not answered our last closing_complete")
     closing = replace(ch.closing, feerates=event.feerates, local_script=script, began_height=ch.height)
     after, effects = _offer_again(replace(ch, closing=closing), keys)
     return after, (*effects, CommandReply(event.command_id))
+
+
+def _awaits_closing_sig(ch: Channel) -> bool:
+    offer = None if ch.closing is None else ch.closing.offer
+    return offer is not None and ch.height <= offer.locktime + ANSWER_BLOCKS
 
 
 def _offer_again(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
@@ -109,7 +114,7 @@ def bump_or_force_close(
         ch.features.simple_close
         and ch.link is PeerConnectivity.ONLINE
         and closing.started
-        and (closing.offer is None or closing.offer.locktime + 1 < ch.height)  # or its answer is on the way
+        and not _awaits_closing_sig(ch)
     )
     since = max(closing.agreed_height, closing.raised_height)
     if (

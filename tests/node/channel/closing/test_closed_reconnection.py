@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from node.channel.closing.model import ClosingFeerates
 from node.channel.closing.shutdown import RAISE_BLOCKS
-from node.channel.effects import DisconnectPeer
+from node.channel.effects import CommandReply, DisconnectPeer
 from node.channel.events import FundingSpent, MessageReceived, NewBlock, StartMutualClose
 from node.channel.model import ChannelLifecycle
 from node.wire import bolt1, bolt2
@@ -56,6 +56,9 @@ def test_a_closing_complete_that_stays_unanswered_does_not_prevent_rbf(by_operat
     pair.settle(until=lambda: alice.channel.closing.offer is not None)
     unanswered, height = alice.channel.closing.offer, alice.channel.height + RAISE_BLOCKS
     alice.policy = replace(alice.policy, close_feerate_per_kw=1_000 if by_operator else 4_000)
+    alice.do(NewBlock(unanswered.locktime + 3))
+    alice.do(StartMutualClose(3, b"", ClosingFeerates(4_000, 500, 9_000)))
+    assert "has not answered" in alice.told(CommandReply)[-1].error
     for end in pair.ends:
         end.do(NewBlock(height))
     if by_operator:

@@ -273,35 +273,35 @@ def test_an_htlc_that_only_the_present_funding_can_pay_costs_the_connection_and_
 
 
 @pytest.mark.parametrize("is_opener", [True, False])
-def test_an_htlc_within_the_reserve_of_a_pending_splice_is_failed_back(is_opener, monkeypatch):
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_an_htlc_within_the_reserve_of_a_pending_splice_is_failed_back(is_opener, is_lost, monkeypatch):
     """This one it can sign, and would retransmit on every connection."""
     pair = SplicePair()
     payer, payee = pair.ends if is_opener else pair.ends[::-1]
-    pair.splice(payer, -300_000)
+    tx = pair.splice(payer, -300_000)
     (spliced,) = on_candidates(payer.channel)
     with monkeypatch.context() as careless:
         careless.setattr("node.channel.limits._check_own_balance", lambda *_, **__: None)
         pair.add(payer, spliced.local_msat - 6_000_000)
+    if is_lost:  # until the splice has locked
+        payer.do(ev.SignCommitment())
+        pair.disconnect()
+        pair.mine(tx, 6)
+        pair.reconnect()
     pair.settle()
     assert [locked.htlc.must_fail for locked in payee.told(fx.HtlcLockedIn)] == [True]
     assert not payee.channel.failure
 
 
-def test_an_htlc_that_no_funding_can_pay_fails_the_channel():
+@pytest.mark.parametrize("amount_sat", [99_000, 401_000])
+def test_an_htlc_that_leaves_no_output_in_the_splice_or_fits_no_funding_fails_the_channel(amount_sat):
+    """The peer can sign the first, so a disconnection would only repeat."""
     pair = SplicePair()
     pair.splice(pair.bob, -300_000)
     pair.alice.get(
-        bolt2.UpdateAddHtlc(pair.bob.channel.channel_id, 0, 395_000_000, bytes(32), HEIGHT + 99, ONION)
+        bolt2.UpdateAddHtlc(pair.bob.channel.channel_id, 0, 1_000 * amount_sat, bytes(32), HEIGHT + 99, ONION)
     )
     assert "cannot afford" in pair.alice.channel.failure
-
-
-def test_a_feerate_that_only_the_present_funding_can_pay_costs_the_connection_and_not_the_channel():
-    pair = SplicePair()
-    pair.splice(pair.alice, -580_000)
-    assert_warned(pair.bob.get(bolt2.UpdateFee(pair.bob.channel.channel_id, 20_000)), "pending splice")
-    pair.bounce()
-    pair.assert_healthy()
 
 
 @pytest.mark.parametrize(("kept_sat", "is_accepted"), [(20_000, False), (60_000, True)])
