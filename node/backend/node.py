@@ -257,7 +257,7 @@ class Node:
             self.books,
             self._secret,
             announcer.lookup,
-            self.switchboard.is_expected,
+            self.switchboard.is_reconnecting,
             self.chain,
             self.circuits,
         )

@@ -25,4 +25,7 @@ class TrackedPeer:
 
     def is_expected(self, now_s: float) -> bool:
         """Whether it has just disconnected, and will probably be back within seconds."""
-        return self.session is None and now_s - self.left_s < EXPECTED_S
+        return self.session is None and self.has_just_left(now_s)
+
+    def has_just_left(self, now_s: float) -> bool:
+        return now_s - self.left_s < EXPECTED_S

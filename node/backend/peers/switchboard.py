@@ -261,8 +261,12 @@ class Switchboard:
         return node_id in self._held_until_s
 
     def is_expected(self, node_id: NodeId) -> bool:
-        """Whether the peer is offline but probably back within seconds, so that forwards can wait."""
+        """Whether the peer is offline but probably back within seconds."""
         return node_id in self._held_until_s or self.peer(node_id).is_expected(self._runtime.monotonic())
+
+    def is_reconnecting(self, node_id: NodeId) -> bool:
+        """As `is_expected`, but also once it has a new session: forwards wait for its channel_reestablish too."""
+        return self.is_expected(node_id) or self.peer(node_id).has_just_left(self._runtime.monotonic())
 
     def _hold(self, node_id: NodeId, timeout_s: float) -> None:
         self._held_until_s[node_id] = self._runtime.monotonic() + timeout_s

@@ -120,7 +120,7 @@ class HtlcSwitch:
         chain: ChainView,
         circuits: CircuitMap,
     ) -> None:
-        """`is_expected` tells whether a disconnected peer is expected to reconnect at once."""
+        """`is_expected` tells whether a peer has just disconnected, so that its channels should be back at once."""
         self._channels = channels
         self._events = books.events
         self._peeler = BatchOnionPeeler(node_secret, _incoming)

@@ -7,7 +7,7 @@ from forwards import PREIMAGE, forward
 from node.backend.peers.peer import EXPECTED_S
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel.model import ChannelLifecycle
+from node.channel.model import ChannelLifecycle, PeerConnectivity
 from node.crypto.hashes import sha256
 
 
@@ -34,6 +34,20 @@ async def test_a_forward_waits_for_a_peer_that_lost_its_session(bench) -> None:
     await bench.connect(bob, bench.frontends[0])
     await bench.settle()
     assert [each.preimage for each in alice.told(fx.HtlcFulfilled)] == [PREIMAGE]
+
+
+@pytest.mark.parametrize("away_s", [0.0, EXPECTED_S])
+async def test_the_wait_goes_on_until_the_channel_is_reestablished(bench, away_s) -> None:
+    alice, bob = bench.peers
+    bench.frontends[1].lose()
+    forward(bench, PREIMAGE)
+    await bench.settle()
+    await bench.connect(bob, bench.frontends[0])
+    assert bench.record(bob).channel.link is PeerConnectivity.SYNCING
+    bench.runtime.time_s += away_s
+    bench.backend.htlcs.on_tick()
+    await bench.settle()
+    assert bool(alice.told(fx.HtlcFailed)) == bool(away_s)
 
 
 async def test_a_waiting_forward_fails_if_the_peer_stays_offline(bench) -> None:
