@@ -7,8 +7,11 @@ from typing import Any, Protocol, runtime_checkable
 from lnsim.process.api_client import CallFailed
 from lnsim.run.checks.oracle import OracleVerdict
 from lnsim.scenario.stage import Stage
+from node.runtime.runtime import Runtime
 from node.schema.events import InvoiceLine, PaymentLine
 from node.schema.status import AlarmInfo
+
+PUBLIC_TOWER_STATES = 100  # that the public port of the hub's tower takes
 
 
 class HubHost(Protocol):
@@ -56,6 +59,14 @@ class HubHost(Protocol):
 
     def kill_tower(self, down_s: float) -> None: ...
 
+    def tower_address(self, *, is_public: bool) -> str:
+        """KEY@HOST:PORT of the hub's own tower."""
+        ...
+
+    def runtime(self, name: str) -> Runtime:
+        """That of a new process on the simulated network."""
+        ...
+
     def skip(self, by_s: float) -> None:
         """The clocks of all nodes jump ahead. The run's own time, and timers that are set, do not."""
         ...
@@ -83,6 +94,10 @@ class HubHost(Protocol):
 
     def rpc(self, wallet: str | None, method: str, *params: Any) -> Any:
         """A call of the network's bitcoind, which has the peers' wallets; no time passes. Raises CallFailed."""
+        ...
+
+    def clear_mempool(self) -> None:
+        """Evict every transaction. No wallet of bitcoind broadcasts its own again."""
         ...
 
     def is_confirmed(self, txid: str) -> bool: ...

@@ -42,6 +42,7 @@ from lnsim.scenario.script import load_script
 from lnsim.scenario.values import example
 from node.bitcoin.fees import opener_cost_sat
 from node.bitcoin.formats import ANCHORS, STATIC_REMOTEKEY
+from node.channel.deadlines import MIN_DELTA_BLOCKS
 from node.channel.feerates import ANCHOR_FEERATE_PER_KW
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.config.model import BackendConfig, ChannelConfig, FeeConfig
@@ -522,8 +523,9 @@ def _edge_cases(workload: wl.EdgeCases, scenario: Scenario) -> FieldErrors:
     group = topology.peers[workload.group]
     if group.count < 2 or not (group.channels and group.channels.each == 1 and group.channels.announce):
         yield "group", f'"{workload.group}" needs two peers or more, each with one announced channel'
-    if not workload.areas or not set(workload.areas) <= set(wl.AREAS):
-        yield "areas", f"a list of {', '.join(wl.AREAS)}"
+    if not workload.areas or not set(workload.areas) <= {*wl.AREAS, *wl.CALM_AREAS}:
+        yield "areas", f"a list of {', '.join((*wl.AREAS, *wl.CALM_AREAS))}"
+    yield from _calm_areas(workload, scenario)
     others = (each for each in scenario.workloads if each is not workload)
     if topology.chain.block_interval_s or not all(isinstance(each, BESIDE_EDGE_CASES) for each in others):
         tags = ", ".join(str(each.__struct_config__.tag) for each in BESIDE_EDGE_CASES)
@@ -538,6 +540,27 @@ def _edge_cases(workload: wl.EdgeCases, scenario: Scenario) -> FieldErrors:
         yield from _simulated("clients", (workload.clients,), scenario)
         if not (lsp.get("lsps1") and lsp.get("lsps2")):
             yield "areas", "the hub has to sell channels; set lsps1 and lsps2 in topology.cluster.backend.lsp"
+
+
+def _calm_areas(workload: wl.EdgeCases, scenario: Scenario) -> FieldErrors:
+    topology, calm = scenario.topology, [area for area in workload.areas if area in wl.CALM_AREAS]
+    if calm and (len(scenario.workloads) > 1 or set(workload.areas) & set(wl.AREAS)):
+        yield (
+            "areas",
+            f"{calm[0]} brings its own faults; leave out other workloads, and all areas but {', '.join(wl.CALM_AREAS)}",
+        )
+    if "tower_server" in calm and not topology.cluster.tower:
+        yield "areas", "tower_server needs a tower; set topology.cluster.tower: true"
+    if "sweeps" in calm:
+        if topology.cluster.backend.get("fees", {}).get("cltv_delta") != MIN_DELTA_BLOCKS:
+            yield "areas", f"sweeps needs a topology.cluster.backend.fees.cltv_delta of {MIN_DELTA_BLOCKS}"
+        if topology.peers[workload.group].count < wl.SWEEP_PEERS:
+            yield "group", f"sweeps needs {wl.SWEEP_PEERS} peers or more"
+        if topology.cluster.channels.get("to_self_delay", wl.SWEEP_DELAY_BLOCKS) < wl.SWEEP_DELAY_BLOCKS:
+            yield (
+                "areas",
+                f"sweeps needs a topology.cluster.channels.to_self_delay of {wl.SWEEP_DELAY_BLOCKS} or more",
+            )
 
 
 def _wallets(workload: wl.Wallets, scenario: Scenario) -> FieldErrors:

@@ -123,6 +123,8 @@ def feature_settings(scenario: Scenario) -> dict[str, dict[str, Any]]:
     needed = {
         name: True for name, kind in kinds.items() if any(isinstance(w, kind) for w in scenario.workloads)
     }
+    if any(isinstance(w, EdgeCases) and {"splices", "tower_client"} & {*w.areas} for w in scenario.workloads):
+        needed["splicing"] = True
     specs = (*(each.channels for each in scenario.topology.peers.values()), *scenario.topology.channels)
     if any(each is not None and each.type == ZERO_FEE for each in specs):
         needed[ZERO_FEE] = True

@@ -237,7 +237,10 @@ class Growth(Lasting, frozen=True, kw_only=True, tag="growth"):
 
 
 AREAS = ("wallet", "offers", "refunds", "blinded_paths", "lsp", "deadlines", "lsp_expiry", "force_close")
+# These bring their own faults, so they run only where they are named, and without other workloads.
+CALM_AREAS = ("relay", "payments", "splices", "gossip", "tower_client", "tower_server", "sweeps")
 LSP_CLIENTS = 4
+SWEEP_PEERS, SWEEP_DELAY_BLOCKS = 4, 100
 
 
 class EdgeCases(Timed, frozen=True, kw_only=True, tag="edge_cases"):

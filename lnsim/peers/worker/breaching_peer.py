@@ -3,6 +3,7 @@
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from node.backend.backend import Backend
 from node.backend.chain.bitcoind.chain_client import UnspentOutput
@@ -19,7 +20,9 @@ from node.bitcoin.transaction import (
 )
 from node.channel.commitments import published
 from node.channel.fundings import on_candidates
-from node.channel.model import SAT, Channel, LocalCommit
+from node.channel.model import SAT, Channel, FundingSpend, LocalCommit
+from node.channel.onchain.claim_witness import signed
+from node.channel.onchain.claims import claims
 from node.errors import Refused
 from node.feebump.claim_fees import fee_sat
 from node.feebump.fee_inputs import RELEASE_SEQUENCE
@@ -64,6 +67,28 @@ class BreachingPeer:
                     del latest[:-MAX_LATEST]
                     if key not in self._best or commit.local_msat > self._best[key].local_msat:
                         self._best[key] = latest[-1]
+
+    def commitments(self) -> list[str]:
+        """The latest of every channel, on each funding, in hex."""
+        return [
+            published(channel, record.keys).hex()
+            for record in self._backend.channels.by_id.values()
+            for channel in (record.channel, *on_candidates(record.channel))
+        ]
+
+    def htlc_timeouts(self) -> list[str]:
+        """Those of the latest commitments, in hex. With anchors they pay no fee, so only a block takes them."""
+        found = []
+        for record in self._backend.channels.by_id.values():
+            close = FundingSpend("local", published(record.channel, record.keys), record.channel.height)
+            closed = replace(record.channel, spent=close)
+            for claim in claims(closed, record.keys):
+                if claim.pays is not None and claim.htlc_id is not None:
+                    tx = Transaction(
+                        claim.version, (TxIn(*claim.outpoint, claim.sequence),), (claim.pays,), claim.locktime
+                    )
+                    found.append(signed(closed, record.keys, claim, tx.serialize(), 0).hex())
+        return found
 
     def may_cheat(self) -> bool:
         return any(self._gain(record.channel) > 0 for record in self._backend.channels.by_id.values())

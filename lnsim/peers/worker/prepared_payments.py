@@ -131,7 +131,7 @@ class PreparedPayer:
         return _result(letter, (await ended).reason)
 
     async def offer(self, **fields: Any) -> Result:
-        """Send a `RawHtlc`. The result also has `failed_at`, the failing hop's index, and its `failure_code`."""
+        """Send a `RawHtlc`. The result also has `failed_at`, the failing hop's index, `failure_code` and `failure_data`."""
         offer = msgspec.convert(fields, RawHtlc)
         letter = _as_offered(offer)
         add = ev.Add(INTERNAL, offer.amount_msat, letter.payment_hash, offer.cltv_expiry, letter.onion.packet)
@@ -144,7 +144,13 @@ class PreparedPayer:
             ending = await ended
         found = unwrap_failure(letter.onion.shared_secrets, ending.packet) if ending.packet else None
         hop, code = (None, None) if found is None else (found[0], int.from_bytes(found[1][:2], "big"))
-        return {**_result(letter, ending.reason), "failed_at": hop, "failure_code": code}
+        data = "" if found is None else found[1][2:].hex()
+        return {
+            **_result(letter, ending.reason),
+            "failed_at": hop,
+            "failure_code": code,
+            "failure_data": data,
+        }
 
     def _take(self, way: CachedRoute, amount_msat: int) -> PreparedPayment:
         """The next prepared payment for this amount and the current height, or else a new one."""

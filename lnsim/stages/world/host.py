@@ -9,6 +9,8 @@ from typing import Any
 
 from lnsim.chain.builtin_funds import BuiltinWalletTracker
 from lnsim.chain.chain_control import FIRST_TIP, burn_address
+from lnsim.chain.fee_market import MarketFeerates
+from lnsim.chain.model import COIN
 from lnsim.chain.rpc.protocol import call
 from lnsim.process.api_client import CallFailed
 from lnsim.run.checks.oracle import OracleVerdict, judge
@@ -48,11 +50,13 @@ class WorldHost:
         chain: WorldChain,
         backends: Callable[[], Mapping[str, Backend]],
         track_builtin: Callable[[], BuiltinWalletTracker],
+        runtime: Callable[[str], WorldRuntime],
         *,
         has_market: bool,
     ) -> None:
         self.reports: list[Mapping[str, Any]] = []
         self.has_lost_data = False
+        self.runtime = runtime
         self.tower: WorldTower | None = None
         self.bypassed: set[str] = set()  # peers whose commitment was mined without their knowing
         self.broadcasts = BroadcastChecker(chain, backends)
@@ -139,6 +143,10 @@ class WorldHost:
         hub = self._backends().get(HUB)
         return hub is not None and not any(each.backlog for each in hub.towers.by_key.values())
 
+    def tower_address(self, *, is_public: bool) -> str:
+        assert self.tower is not None, "the scenario's check asks for one"
+        return self.tower.public_address if is_public else self.tower.address
+
     def kill_tower(self, down_s: float) -> None:
         assert self.tower is not None, "the scenario's check asks for one"
         self.tower.service.keep_down(down_s)
@@ -157,6 +165,10 @@ class WorldHost:
         self._chain_record.sent(tx)
         if self.has_lost_data:
             self.broadcasts.offered(tx.txid)
+
+    def clear_mempool(self) -> None:
+        self._node.chain.follow_fees([MarketFeerates(COIN, COIN, {})])
+        self._node.chain.follow_fees(())
 
     def is_confirmed(self, txid: str) -> bool:
         return bytes.fromhex(txid)[::-1] in self._node.chain.ledger.index

@@ -128,7 +128,12 @@ class WorldStage(Stage):
             self._backends, self.world.reader, self.world.report_violation, self._has_lost_data
         )
         self.host = WorldHost(
-            self._hub, self._chain, self._backends, self._track_builtin, has_market=has_market
+            self._hub,
+            self._chain,
+            self._backends,
+            self._track_builtin,
+            self.world.process,
+            has_market=has_market,
         )
         self.overheard.bypassed = self.host.bypassed
         self._chain.on_publish = self._published

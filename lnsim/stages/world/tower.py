@@ -1,11 +1,12 @@
 """The hub's watchtower in a simulation: a supervised process of its own, with its own line to the chain."""
 
 from lnsim.process.api_client import CallableNode, calls
+from lnsim.run.host import PUBLIC_TOWER_STATES
 from lnsim.stages.world.chain import MINER, ClusterChain
 from lnsim.stages.world.runtime import WorldRuntime
 from lnsim.stages.world.service import WorldProgram, WorldService
 from lnsim.stages.world.world import World
-from node.config.tower import TowerBitcoindConfig, TowerConfig
+from node.config.tower import PublicTowerConfig, TowerBitcoindConfig, TowerConfig
 from node.tower.tower import Tower
 
 NAME = "tower"
@@ -16,17 +17,21 @@ class WorldTower:
     def __init__(self, world: World, chain: ClusterChain) -> None:
         self._chain = chain
         bitcoind = TowerBitcoindConfig(poll_interval_s=POLL_INTERVAL_S)
-        self._config = TowerConfig(tower_dir=str(world.directory / "the tower"), bitcoind=bitcoind)
-        self._key = b""
+        public = PublicTowerConfig(listen="127.0.0.1:9912", max_states=PUBLIC_TOWER_STATES)
+        self._config = TowerConfig(
+            tower_dir=str(world.directory / "the tower"), bitcoind=bitcoind, public=public
+        )
+        self.address = self.public_address = ""
         self.service = WorldService(world, NAME, self._make)
 
     async def start(self, hub: CallableNode) -> None:
         """Before the hub has channels, so that it gets every revoked state. Raises CallFailed."""
         await self.service.start()
-        await calls(hub).addtower(tower=f"{self._key.hex()}@{self._config.listen}")
+        await calls(hub).addtower(tower=self.address)
 
     def _make(self, runtime: WorldRuntime) -> WorldProgram:
         tower = Tower(runtime, self._config, self._chain.client(MINER, runtime)[0])
         runtime.process.detach.append(tower.store.close)
-        self._key = tower.key
+        self.address = f"{tower.key.hex()}@{self._config.listen}"
+        self.public_address = f"{tower.public_key.hex()}@{self._config.public.listen}"
         return tower

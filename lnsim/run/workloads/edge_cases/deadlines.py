@@ -19,6 +19,7 @@ from lnsim.run.workloads.edge_cases.suite import (
     refused,
     settled,
 )
+from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB
 
 AMOUNT_MSAT, DUST_MSAT, LARGE_MSAT = 2_345_678, 100_000, 90_000_000
@@ -29,7 +30,9 @@ MAX_CLAIM_BLOCKS = 4  # from a commitment's block to that of its HTLC-timeout, w
 
 
 class HeldHtlcCases(EdgeCaseSuite):
-    async def _held(self, payee: str, amount_msat: int, expiry: int) -> tuple[asyncio.Task[View], str]:
+    async def _held(
+        self, payee: str, amount_msat: int, expiry: int, payer: PeerNode | None = None
+    ) -> tuple[asyncio.Task[View], str]:
         """A payment that has arrived for a hold invoice, and its preimage. Raises CallFailed."""
         node, preimage = self._context.node(payee), self._draw.randbytes(32).hex()
         made = await node.call(
@@ -39,8 +42,8 @@ class HeldHtlcCases(EdgeCaseSuite):
             payment_hash=hashed(preimage),
             min_final_cltv_expiry_delta=deadlines.MIN_FINAL_BLOCKS,
         )
-        offer = await self._for_invoice(payee, made["bolt11"], amount_msat, expiry)
-        payment = self._begin(self._send(payee, offer))
+        offer = await self._for_invoice(payee, made["bolt11"], amount_msat, expiry, payer=payer)
+        payment = self._begin(self._send(payee, offer, payer))
         while not payment.done():
             await asyncio.wait([payment], timeout=ACT_S / 5)
             try:

@@ -320,7 +320,7 @@ class LspCases(LspOrderCases):
 
 
 class LspExpiryCases(LspOrderCases):
-    """It waits for `valid_s`, which is ten minutes at least."""
+    """It moves the clocks by `valid_s`, which is ten minutes at least."""
 
     def cases(self) -> Sequence[Case]:
         return (self._unpaid_orders,)
@@ -355,7 +355,9 @@ class LspExpiryCases(LspOrderCases):
             invoice = prepaid["payment"]["bolt11"]
             paying = self._pay(payer, HUB, 1_000 * int(invoice["order_total_sat"]), invoice["invoice"])
             payment = self._begin(paying)
-            await asyncio.sleep(expired_s + WAIT_S - loop.time())
+            await asyncio.sleep(WAIT_S)
+            await self._skip(expired_s - loop.time())
+            await asyncio.sleep(WAIT_S)
             result = await self._ended(payment, "keeps the payment of an expired order")
             expect(result["status"] != "settled", "charged for an order that has expired")
         finally:

@@ -6,9 +6,16 @@ from lnsim.process.api_client import CallFailed
 from lnsim.run.context import WorkloadRunner
 from lnsim.run.workloads.edge_cases.blinded_paths import BlindedPathCases
 from lnsim.run.workloads.edge_cases.deadlines import DeadlineCases, ForceCloseCases
+from lnsim.run.workloads.edge_cases.gossip import GossipCases
 from lnsim.run.workloads.edge_cases.lsp import LspCases, LspExpiryCases
 from lnsim.run.workloads.edge_cases.offers import OfferCases, RefundCases
+from lnsim.run.workloads.edge_cases.payments import PaymentCases
+from lnsim.run.workloads.edge_cases.relay import RelayCases
+from lnsim.run.workloads.edge_cases.splices import SpliceCases
 from lnsim.run.workloads.edge_cases.suite import Case, EdgeCaseSuite, EdgeCaseViolation, at_rest, is_calm
+from lnsim.run.workloads.edge_cases.sweeps import SweepCases
+from lnsim.run.workloads.edge_cases.tower_client import TowerClientCases
+from lnsim.run.workloads.edge_cases.tower_server import TowerServerCases
 from lnsim.run.workloads.edge_cases.wallet import WalletCases
 from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.workloads import HUB, EdgeCases
@@ -21,10 +28,17 @@ IN_ANY_ORDER: dict[str, type[EdgeCaseSuite]] = {
     "blinded_paths": BlindedPathCases,
     "lsp": LspCases,
     "deadlines": DeadlineCases,
+    "relay": RelayCases,
+    "payments": PaymentCases,
+    "splices": SpliceCases,
+    "gossip": GossipCases,
+    "tower_client": TowerClientCases,
+    "tower_server": TowerServerCases,
 }
 LAST: dict[str, type[EdgeCaseSuite]] = {
     "lsp_expiry": LspExpiryCases,
     "force_close": ForceCloseCases,
+    "sweeps": SweepCases,
 }  # once the faults are over
 
 

@@ -6,26 +6,36 @@ import random
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
+from functools import cached_property
 from typing import Any, cast
 
 import msgspec
 
+from lnsim.chain.keys import address_of
+from lnsim.chain.model import COIN
 from lnsim.peers.worker.raw_htlc import RawHtlc, RawHtlcHop
 from lnsim.process.api_client import CallFailed, CallUnanswered
 from lnsim.process.waiting import wait_until
 from lnsim.run.context import RunContext
 from lnsim.run.host import host_of
+from lnsim.run.workloads.wallet_users import signed_payment
 from lnsim.scenario.stage import PeerNode, chain_of
-from lnsim.scenario.workloads import BACKEND, HUB, EdgeCases
+from lnsim.scenario.workloads import BACKEND, CALM_AREAS, HUB, EdgeCases
+from node.bitcoin.scripts import p2wsh
+from node.bitcoin.transaction import parse
+from node.runtime.runtime import Runtime
 from node.schema.payments import PaymentOutcome
 
 FINAL_BLOCKS = 80  # more than any invoice of a case asks for
+CLOSE_BLOCKS = 7  # after which a cooperative close is final
 PAY_TIMEOUT_S = 10.0
 CALM_TIMEOUT_S = 5.0  # for the hub to act
 FAULTY_TIMEOUT_S = 90.0  # the same while it may be down
 POLL_S = 0.2
+SKIP_S = 1.5  # for the timers that a skip of time makes due
 
 View = dict[str, Any]
+Outpoint = tuple[bytes, int]
 Case = Callable[[], Awaitable[None]]
 
 
@@ -71,7 +81,9 @@ class EdgeCaseSuite(ABC):
         self._chain = chain_of(context.stage)
         self._host = host_of(context.stage)
         self._hub = context.node(HUB)
-        self._payer, self._payee = draw.sample(context.whole(spec.group), 2)
+        peers = context.whole(spec.group)
+        # these areas share their payer, whose fees earn it a reputation, and may close a third channel
+        self._payer, self._payee = peers[:2] if set(spec.areas) & set(CALM_AREAS) else draw.sample(peers, 2)
         self._timeout_s = CALM_TIMEOUT_S if is_calm(context) else FAULTY_TIMEOUT_S
 
     @abstractmethod
@@ -112,6 +124,28 @@ class EdgeCaseSuite(ABC):
         await self._stage.restart(BACKEND)
         await at_rest(self._context)
 
+    async def _kill(self) -> None:
+        """Returns once the backend is back, with the peers that are online."""
+        with self._host.backends_down():
+            await asyncio.sleep(POLL_S)
+        await self._height()
+        await asyncio.sleep(SKIP_S)
+
+    async def _skip(self, by_s: float) -> None:
+        """Waiting costs CPU time even in a simulation, and moving the clocks does not."""
+        self._host.skip(by_s)
+        self._ledger.skipped_s += by_s
+        await asyncio.sleep(SKIP_S)
+
+    @cached_property
+    def _runtime(self) -> Runtime:
+        """For the connections of the cases themselves."""
+        return self._host.runtime(type(self).__name__)
+
+    async def _channel(self, peer: PeerNode) -> View:
+        channel: View = (await self._hub.call("channels", node_id=peer.node_id))[0]
+        return channel
+
     async def _reconnect(self, node: PeerNode) -> None:
         await node.call("speak_again")
         await self._connect(node)
@@ -122,6 +156,27 @@ class EdgeCaseSuite(ABC):
             return True
 
         await self._wait(is_connected, f"{node.name} is connected")
+
+    # transactions
+
+    def _payment_to(self, script: bytes, sat: int) -> tuple[str, Outpoint]:
+        """An unsent transaction from the payee's wallet to this witness script. Spend it to `_refund_script`."""
+        txid, raw = signed_payment(self._host, self._payee.name, [], address_of(p2wsh(script)) or "", sat, 2)
+        index = [each.script for each in parse(bytes.fromhex(raw)).outputs].index(p2wsh(script))
+        return raw, (bytes.fromhex(txid)[::-1], index)
+
+    def _refund_script(self) -> bytes:
+        address = self._host.rpc(self._payee.name, "getnewaddress")
+        return bytes.fromhex(self._host.rpc(self._payee.name, "getaddressinfo", address)["scriptPubKey"])
+
+    def _spender(self, outpoint: Outpoint) -> str:
+        """The txid in the mempool, or nothing."""
+        asked = {"txid": outpoint[0][::-1].hex(), "vout": outpoint[1]}
+        return str(self._host.rpc(None, "gettxspendingprevout", [asked])[0].get("spendingtxid", ""))
+
+    def _fee_and_weight(self, txid: str) -> tuple[int, int]:
+        entry = self._host.rpc(None, "getmempoolentry", txid)
+        return round(entry["fees"]["base"] * COIN), entry["weight"]
 
     # payments
 
@@ -169,10 +224,16 @@ class EdgeCaseSuite(ABC):
         return policy
 
     async def _htlc(
-        self, payee: str, payment_hash: str, amount_msat: int, expiry: int, scid: str = ""
+        self,
+        payee: str,
+        payment_hash: str,
+        amount_msat: int,
+        expiry: int,
+        scid: str = "",
+        payer: PeerNode | None = None,
     ) -> RawHtlc:
         """From the payer, with exactly the fee and the CLTV delta that the hub asks for. `scid`: of a hint without fees."""
-        (channel, *_) = await self._payer.call("channels", node_id=self._stage.hub_id)
+        (channel, *_) = await (payer or self._payer).call("channels", node_id=self._stage.hub_id)
         hops = [RawHtlcHop(self._stage.hub_id, channel["short_channel_id"], amount_msat, expiry)]
         if payee != HUB:
             policy, node_id = await self._policy(), self._ledger.node_ids[payee]
@@ -194,15 +255,22 @@ class EdgeCaseSuite(ABC):
         )
 
     async def _for_invoice(
-        self, payee: str, bolt11: str, amount_msat: int, expiry: int, scid: str = ""
+        self,
+        payee: str,
+        bolt11: str,
+        amount_msat: int,
+        expiry: int,
+        scid: str = "",
+        payer: PeerNode | None = None,
     ) -> RawHtlc:
         invoice = await self._payer.call("decode", bolt11=bolt11)
-        offer = await self._htlc(payee, invoice["payment_hash"], amount_msat, expiry, scid)
+        offer = await self._htlc(payee, invoice["payment_hash"], amount_msat, expiry, scid, payer)
         return msgspec.structs.replace(offer, payment_secret=invoice["payment_secret"])
 
-    async def _send(self, payee: str, offer: RawHtlc) -> View:
-        result: View = await self._payer.call("offer", **msgspec.to_builtins(offer))
-        self._ledger.book(self._payer.name, payee, offer.hops[-1].amount_msat, cast(PaymentOutcome, result))
+    async def _send(self, payee: str, offer: RawHtlc, payer: PeerNode | None = None) -> View:
+        payer = payer or self._payer
+        result: View = await payer.call("offer", **msgspec.to_builtins(offer))
+        self._ledger.book(payer.name, payee, offer.hops[-1].amount_msat, cast(PaymentOutcome, result))
         return result
 
 

@@ -52,14 +52,15 @@ def test_any_ten_seeds_have_all_areas_and_a_fee_market(first):
     drawn = [with_faults(scenario_of(seed), seed) for seed in range(first, first + 10)]
     own = [each for each in drawn if needs(each, wl.EdgeCases)]
     assert sorted(needs(each, wl.Kill) for each in own) == [False, True]
-    assert {area for each in own for area in each.workloads[0].areas} == {*wl.AREAS} == {*IN_ANY_ORDER, *LAST}
+    assert {area for each in own for area in each.workloads[0].areas} == {*wl.AREAS}
+    assert {*wl.AREAS, *wl.CALM_AREAS} == {*IN_ANY_ORDER, *LAST}
     assert any(needs(each, wl.FeeMarket) for each in drawn)
 
 
 @pytest.mark.parametrize(
     ("wrong", "words"),
     [
-        (scenario(areas=("sweeps",)), "areas: a list of wallet, "),
+        (scenario(areas=("unknown",)), "areas: a list of wallet, "),
         (scenario(clients=""), "clients: a group of 4 peers"),
         (scenario(group="clients"), "needs two peers or more, each with one announced channel"),
         (scenario(group="nobody"), "is not a group with channels"),
