@@ -24,6 +24,7 @@ from node.runtime import logs
 
 # Allowed after the scenario's end: a force close takes hundreds of blocks, each with time to act on it.
 MAX_SETTLING_S = 4 * 3_600.0
+VIOLATION_POLL_S = 0.5
 COLLECTIONS = (50_000, 20, 100)  # gc's thresholds: a sixth of the time is saved
 
 
@@ -37,11 +38,13 @@ def run_world(
     *,
     may_be_stopped: bool = False,
     settling_s: float = MAX_SETTLING_S,
+    ends_at_violation: bool = False,
 ) -> RunResult:
     """The same scenario and seed give an identical run. `trace_file` gets a line for each interaction.
 
     A run fails if it has not ended `settling_s` after its scenario, or if it takes more than `most_s` of CPU
-    time. If it `may_be_stopped`, Ctrl-C ends the run and not its caller.
+    time. If it `may_be_stopped`, Ctrl-C ends the run and not its caller. With `ends_at_violation`, the result
+    has only the first violations.
     """
     began_s, begun = (
         time.perf_counter(),
@@ -52,7 +55,7 @@ def run_world(
         clock = ScenarioClock()
         stage = WorldStage(scenario, seed, MetricsRecorder(clock.now_s), show.say, trace_file)
         begun.append(ScenarioRun(stage, clock, origin, show.say))
-        return await _shown(begun[0], stage, show, most_s)
+        return await _shown(begun[0], stage, show, most_s, ends_at_violation=ends_at_violation)
 
     with _rare_collections(), memoizing():
         try:
@@ -79,7 +82,33 @@ def _rare_collections() -> Iterator[None]:
         gc.unfreeze()
 
 
-async def _shown(told: ScenarioRun, stage: WorldStage, show: ProgressDisplay, most_s: float) -> RunResult:
+async def _until_violation(scenario_run: ScenarioRun) -> RunResult:
+    """A broken node makes the final checks wait out their timeouts, which costs more than the whole scenario."""
+    violations: list[str] = []
+
+    async def watch(limit: asyncio.Timeout) -> None:
+        while not violations:
+            await asyncio.sleep(VIOLATION_POLL_S)
+            violations.extend(scenario_run.violations_so_far)
+        if scenario_run.phase != "stopping":
+            limit.reschedule(0.0)
+
+    try:
+        async with asyncio.timeout(None) as limit:
+            watching = asyncio.create_task(watch(limit), name="first violation")
+            try:
+                return await scenario_run.run()
+            finally:
+                watching.cancel()
+    except TimeoutError:
+        if not violations:
+            raise
+        return replace(scenario_run.aborted_result(""), complaints=violations)
+
+
+async def _shown(
+    told: ScenarioRun, stage: WorldStage, show: ProgressDisplay, most_s: float, *, ends_at_violation: bool
+) -> RunResult:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, VirtualLoop)
     stage.overheard.is_silent = isinstance(show, QuietDisplay)
@@ -87,7 +116,7 @@ async def _shown(told: ScenarioRun, stage: WorldStage, show: ProgressDisplay, mo
     try:
         logging = logs.for_a_while(LogConfig(level="warning", format="text"), stage.overheard)
         with logging, patience(loop, most_s):
-            result = await told.run()
+            result = await (_until_violation(told) if ends_at_violation else told.run())
     finally:
         showing.cancel()
         await asyncio.gather(showing, return_exceptions=True)

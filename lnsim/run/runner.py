@@ -120,6 +120,12 @@ class ScenarioRun:
         """Seconds of the scenario; 0 until it begins and once it is over."""
         return self._clock.now_s() if self.phase in ("running", "settling", "checking") else 0.0
 
+    @property
+    def violations_so_far(self) -> list[str]:
+        """What the stage and the workloads have found, ahead of the final checks."""
+        found = {} if self.context is None else self.context.ledger.violations
+        return [*self.stage.complaints, *(violation for some in found.values() for violation in some)]
+
     async def run(self, timeline: Timeline | None = None) -> RunResult:
         """Failures of the run raise nothing: they are in the result.
 

@@ -40,6 +40,12 @@ EmbeddedChain = Annotated[
 SpecPeer = Annotated[
     bool, typer.Option("--spec-peer", help="Run only seeds with a peer that does whatever the BOLTs allow.")
 ]
+Unreached = Annotated[
+    bool,
+    typer.Option(
+        "--unreached", help="List the transitions of channels, splices and claims that no seed made."
+    ),
+]
 ShrinkRuns = Annotated[
     int | None,
     typer.Option(min=0, help=f"With --against: the most replays for shrinking. Default: {SHRINK_RUNS}."),
@@ -91,6 +97,7 @@ def explore(
     embedded_chain: EmbeddedChain = False,
     shrink_runs: ShrinkRuns = None,
     spec_peer: SpecPeer = False,
+    unreached: Unreached = False,
 ) -> None:
     """Run deterministic simulations with random faults over many seeds, and shrink the first failure.
 
@@ -98,19 +105,16 @@ def explore(
     """
     with refusing():
         until_s = _seconds(time_) if time_ else None
-        if seeds is None and until_s is None:
-            seeds = 100
+        seeds = 100 if seeds is None and until_s is None else seeds
         numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
-        if spec_peer and (file is not None or against or opponent):
-            raise Refused("--spec-peer: draws its own channel; leave out the file, --against and --opponent")
-        if (opponent and (file is not None or against)) or ((core or forecast) and not opponent):
+        _check_modes(file, against, opponent=opponent, spec_peer=spec_peer, needs_opponent=core or forecast)
+        if unreached and (against or opponent or spec_peer):
             raise Refused(
-                "--opponent draws its own networks and takes no file or --against; "
-                "--core and --forecast need --opponent"
+                "--unreached: applies only to plain seeds; leave out --against, --opponent and --spec-peer"
             )
+        if not against and (embedded_chain or shrink_runs is not None):
+            raise Refused("--embedded-chain, --shrink-runs: apply only to stories; add --against")
         if not against:
-            if embedded_chain or shrink_runs is not None:
-                raise Refused("--embedded-chain, --shrink-runs: apply only to stories; add --against")
             if opponent:
                 _fight(
                     numbers,
@@ -124,7 +128,17 @@ def explore(
                 )
             if spec_peer:
                 _face_spec_peer(numbers, jobs, until_s, wallet, keep_going=keep_going, as_json=json)
-            _explore_worlds(file, numbers, seeds, until_s, jobs, wallet, keep_going=keep_going, json=json)
+            _explore_worlds(
+                file,
+                numbers,
+                seeds,
+                until_s,
+                jobs,
+                wallet,
+                keep_going=keep_going,
+                json=json,
+                lists_unreached=unreached,
+            )
             return
         if file is not None or wallet is not None:
             raise Refused("--against: takes no file and no --wallet; replay a story with `lnsim run FILE`")
@@ -142,6 +156,19 @@ def explore(
         stories.explore_stories(options, numbers)
 
 
+def _check_modes(
+    file: Path | None, against: str, *, opponent: bool, spec_peer: bool, needs_opponent: bool
+) -> None:
+    """Raises Refused."""
+    if spec_peer and (file is not None or against or opponent):
+        raise Refused("--spec-peer: draws its own channel; leave out the file, --against and --opponent")
+    if (opponent and (file is not None or against)) or (needs_opponent and not opponent):
+        raise Refused(
+            "--opponent draws its own networks and takes no file or --against; "
+            "--core and --forecast need --opponent"
+        )
+
+
 def _explore_worlds(
     file: Path | None,
     numbers: Iterator[int],
@@ -152,9 +179,11 @@ def _explore_worlds(
     *,
     keep_going: bool,
     json: bool,
+    lists_unreached: bool,
 ) -> None:
     """Raises Refused."""
-    from lnsim.commands.explore.world import find_violations  # noqa: PLC0415 - a whole node, which no other command waits for
+    from lnsim.commands.explore.transitions import Transition, unreached  # noqa: PLC0415 - as the next
+    from lnsim.commands.explore.world import first_violations  # noqa: PLC0415 - a whole node, which no other command waits for
 
     scenario = None if file is None else ScenarioSource.read(file, tell=True).load()
     if scenario is not None:
@@ -162,7 +191,10 @@ def _explore_worlds(
     time, done, broken = TimeLeftEstimator(), 0, list[SeedResult]()
     if not json:
         typer.echo("the first seeds run", nl=False)
-    searching = search(scenario, numbers, jobs, until_s, find_violations, wallet.value if wallet else None)
+    kind, reached = wallet.value if wallet else None, set[Transition]()
+    searching = search(
+        scenario, numbers, jobs, until_s, first_violations, kind, reached if lists_unreached else None
+    )
     for tried in searching:
         done += 1
         if tried.complaints:
@@ -179,8 +211,9 @@ def _explore_worlds(
     if not json:
         typer.echo()
     elapsed_s = time.passed_s
-    runs = find_violations if json else _told(find_violations)
+    runs = first_violations if json else _told(first_violations)
     lines = [] if keep_going else [_tell(smallest(tried, runs), quiet=json) for tried in broken]
+    missing = list(map(str, unreached(reached)))
     if json:
         summary = {
             "seeds": done,
@@ -188,8 +221,14 @@ def _explore_worlds(
             "broken": [t.seed for t in broken],
             "reproduce": lines,
         }
+        if lists_unreached:
+            summary |= {"reached": sorted(map(str, reached)), "unreached": missing}
         typer.echo(json_format.dumps(summary))
     else:
+        if lists_unreached:
+            typer.echo(
+                "\n  ".join((f"{len(reached)} transitions reached, and {len(missing)} not:", *missing))
+            )
         typer.echo(f"{done} seeds, {len(broken)} broken, {elapsed_s:.0f} s")
     if broken:
         raise typer.Exit(BROKEN)

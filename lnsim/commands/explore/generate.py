@@ -135,6 +135,10 @@ def has_adoptions(seed: int) -> bool:
     return 0 <= random.Random(f"{seed} fee markets").random() - MARKET_SHARE < ADOPTION_SHARE
 
 
+def has_calm_areas(scenario: Scenario) -> bool:
+    return any(isinstance(w, wl.EdgeCases) and {*w.areas} & {*wl.CALM_AREAS} for w in scenario.workloads)
+
+
 def is_zero_fee(seed: int) -> bool:
     return seed // 10 % ZERO_FEE_EVERY == ZERO_FEE_TEN
 
@@ -324,7 +328,7 @@ def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Sce
     is_bounded, is_adopting = is_emergency(scenario.workloads), False
     if wallet is not None:
         scenario = with_wallet(scenario, wallet)
-    if needs(scenario, wl.PossiblePayments):  # its invariant is about a quiet network
+    if needs(scenario, wl.PossiblePayments) or has_calm_areas(scenario):  # both need a quiet network
         return msgspec.structs.replace(scenario, seed=seed, modes=("world",))
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
     if needs(scenario, wl.EdgeCases):

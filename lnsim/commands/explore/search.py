@@ -1,19 +1,25 @@
 """Runs seeds on all cores until the time is up or one fails, and then shrinks the failing scenario."""
 
+import math
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from itertools import chain, islice, takewhile
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 from msgspec import Struct
 
-from lnsim.commands.explore.generate import scenario_of, with_faults
+from lnsim.commands.explore import short_runs
+from lnsim.commands.explore.generate import has_calm_areas, scenario_of, with_faults, with_wallet
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import Scenario, Topology
 from node.errors import Refused
+
+if TYPE_CHECKING:
+    from lnsim.commands.explore.transitions import Transition
 
 Runs = Callable[[Scenario, int], tuple[str, ...]]  # one simulation: its violations, if any
 
@@ -25,6 +31,7 @@ class SeedResult(Struct, frozen=True):
     scenario: Scenario
     complaints: tuple[str, ...] = ()
     wall_s: float = 0.0
+    transitions: "frozenset[Transition]" = frozenset()
 
 
 class ShrunkFailure(Struct, frozen=True):
@@ -36,16 +43,15 @@ class ShrunkFailure(Struct, frozen=True):
     runs: int
 
 
+class SeedRun(NamedTuple):
+    seed: int
+    is_short: bool
+
+
 def try_seed(base: Scenario | None, seed: int, run: Runs, wallet: str | None = None) -> SeedResult:
-    """Faults of this seed on top of the scenario, or of a network of this seed; run once."""
-    scenario = _drawn(base, seed, wallet)
-    began_s = time.perf_counter()
-    violations = run(scenario, seed)
-    return SeedResult(seed, scenario, violations, time.perf_counter() - began_s)
-
-
-def _drawn(base: Scenario | None, seed: int, wallet: str | None) -> Scenario:
-    return with_faults(scenario_of(seed) if base is None else base, seed, wallet)
+    """Faults of this seed on top of the scenario; or its short run, if it has one, and its network."""
+    (result,) = search(base, iter((seed,)), 1, None, run, wallet)
+    return result
 
 
 def search(
@@ -55,26 +61,83 @@ def search(
     until_s: float | None,
     run: Runs,
     wallet: str | None = None,
+    reached: "set[Transition] | None" = None,
 ) -> Generator[SeedResult, None, None]:
-    """Yield each seed's result as it ends. Closing the generator stops the seeds that still run."""
-    began_s = time.perf_counter()
-    first = islice(seeds, jobs)  # however little time there is
-    in_time = takewhile(lambda _: until_s is None or time.perf_counter() - began_s <= until_s, seeds)
+    """Yield each seed's result as it ends, and add its transitions to `reached`.
+
+    Closing the generator stops the seeds that still run.
+    """
+    broken = set[int]()
+    due = (
+        each
+        for each in _in_order(seeds, jobs, until_s, has_short_runs=base is None)
+        if each.seed not in broken
+    )
+    try_one = partial(_try, base, run, wallet, records_transitions=reached is not None)
+    with closing(_results(try_one, due, jobs, partial(_drawn, base, wallet))) as results:
+        for (seed, is_short), result in results:
+            if reached is not None:
+                reached |= result.transitions
+            if seed not in broken and (result.complaints or not is_short):
+                yield result
+            if result.complaints:
+                broken.add(seed)
+
+
+def _in_order(
+    seeds: Iterator[int], jobs: int, until_s: float | None, *, has_short_runs: bool
+) -> Iterator[SeedRun]:
+    """Of every ten seeds the short runs come first, since they find the most for their time."""
+    end_s = time.perf_counter() + (math.inf if until_s is None else until_s)
+    first = list(islice(seeds, jobs))  # however little time there is
+    seeds = chain(first, takewhile(lambda _: time.perf_counter() <= end_s, seeds))
+    while batch := list(islice(seeds, short_runs.EVERY)):
+        short = [SeedRun(seed, is_short=True) for seed in short_runs.among(batch) if has_short_runs]
+        for each in (*short, *(SeedRun(seed, is_short=False) for seed in batch)):
+            if each.seed in first or time.perf_counter() <= end_s:
+                yield each
+
+
+def _results(
+    try_one: Callable[[SeedRun], SeedResult],
+    due: Iterator[SeedRun],
+    jobs: int,
+    drawn: Callable[[SeedRun], Scenario],
+) -> Generator[tuple[SeedRun, SeedResult], None, None]:
     if jobs == 1:
-        yield from (try_seed(base, seed, run, wallet) for seed in chain(first, in_time))
+        yield from ((each, try_one(each)) for each in due)
         return
     from lnsim.process.spawn import WorkerDied, in_pool  # noqa: PLC0415 - every command imports this module
 
-    with closing(
-        in_pool(partial(try_seed, base, run=run, wallet=wallet), chain(first, in_time), jobs)
-    ) as results:
-        for seed, tried in results:
+    with closing(in_pool(try_one, due, jobs)) as results:
+        for each, tried in results:
             if isinstance(tried, WorkerDied):
-                yield SeedResult(
-                    seed, _drawn(base, seed, wallet), (f"its process ended with status {tried.status}",)
+                yield (
+                    each,
+                    SeedResult(each.seed, drawn(each), (f"its process ended with status {tried.status}",)),
                 )
             else:
-                yield tried
+                yield each, tried
+
+
+def _try(
+    base: Scenario | None, run: Runs, wallet: str | None, which: SeedRun, *, records_transitions: bool
+) -> SeedResult:
+    scenario, began_s, reached = _drawn(base, wallet, which), time.perf_counter(), set["Transition"]()
+    with ExitStack() as stack:
+        if records_transitions:
+            from lnsim.commands.explore.transitions import recording  # noqa: PLC0415 - a whole node
+
+            stack.enter_context(recording(reached))
+        violations = run(scenario, which.seed)
+    return SeedResult(which.seed, scenario, violations, time.perf_counter() - began_s, frozenset(reached))
+
+
+def _drawn(base: Scenario | None, wallet: str | None, which: SeedRun) -> Scenario:
+    if which.is_short:
+        scenario = short_runs.short_run(which.seed)
+        return scenario if wallet is None else with_wallet(scenario, wallet)
+    return with_faults(scenario_of(which.seed) if base is None else base, which.seed, wallet)
 
 
 def smallest(tried: SeedResult, run: Runs) -> ShrunkFailure:
@@ -125,7 +188,8 @@ def _smaller(scenario: Scenario) -> Iterator[Scenario]:
         for start in range(0, len(workloads), size):
             yield replace(scenario, workloads=workloads[:start] + workloads[start + size :])
     yield from _shorter(scenario)
-    yield from _fewer(scenario)
+    if not has_calm_areas(scenario):  # with a smaller wallet or other limits they may fail for that reason
+        yield from _fewer(scenario)
     for number, workload in enumerate(workloads):
         for milder in _milder(workload):
             yield replace(scenario, workloads=(*workloads[:number], milder, *workloads[number + 1 :]))

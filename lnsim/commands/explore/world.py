@@ -18,12 +18,22 @@ MAX_CALMING_S = 900.0
 WORLD_START = dt.datetime(2026, 1, 1, tzinfo=dt.UTC)
 
 
-def find_violations(scenario: Scenario, seed: int) -> tuple[str, ...]:
+def first_violations(scenario: Scenario, seed: int) -> tuple[str, ...]:
+    return find_violations(scenario, seed, ends_at_violation=True)
+
+
+def find_violations(scenario: Scenario, seed: int, *, ends_at_violation: bool = False) -> tuple[str, ...]:
     """The violated invariants, in words. Expectations are not checked: they belong to planned runs."""
     origin = RunInvocation("world", "", WORLD_START.isoformat())
     return told(
         lambda: run_world(
-            scenario, seed, origin, QuietDisplay(), most_s=MAX_RUN_S, settling_s=_settling_s(scenario)
+            scenario,
+            seed,
+            origin,
+            QuietDisplay(),
+            most_s=MAX_RUN_S,
+            settling_s=_settling_s(scenario),
+            ends_at_violation=ends_at_violation,
         )
     )
 
