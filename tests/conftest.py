@@ -31,7 +31,6 @@ LONG = (
     "tests/tor/test_onion_service.py",
     "tests/lnsim/commands/test_demo.py",
     "tests/interop/test_mixed_network.py",
-    "tests/lnsim/commands/explore/test_injected_bug.py",
     "tests/lnsim/commands/test_bench.py",
     "tests/interop/test_cluster_peers.py",
     "tests/e2e/test_init_and_join.py",

@@ -14,6 +14,17 @@ from node.backend.store.journal import Journal
 pytestmark = pytest.mark.exploration
 
 FIRST, SEEDS = 4, 40  # the first finds it, and if it is one day another: each takes seconds
+# Shrinking takes dozens of runs, so the network is small. The faults are those that `explore` draws.
+NETWORK = """\
+# Whatever breaks, no msat is lost.
+duration_s: 5
+topology:
+  cluster: {frontends: 2}
+  peers:
+    payers: {count: 1, channels: {each: 1}}
+workloads:
+  - {run: payments, payers: [payers, hub], payees: [payers, hub], rate_per_s: 8}
+"""
 
 
 def send_at_once(journal, output):
@@ -33,9 +44,12 @@ def a_journal_that_sends_before_it_stores():
 
 def test_sending_before_storing_is_found_and_shrunk(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    (tmp_path / "small.yaml").write_text(NETWORK)
     runner = CliRunner()
     with a_journal_that_sends_before_it_stores():
-        told = runner.invoke(app, ["explore", "--first", str(FIRST), "--seeds", str(SEEDS), "--jobs", "1"])
+        told = runner.invoke(
+            app, ["explore", "small.yaml", "--first", str(FIRST), "--seeds", str(SEEDS), "--jobs", "1"]
+        )
         line = re.search(r"reproduce with: lnsim (run (\S+) --world --seed \d+)", told.output)
         again = runner.invoke(app, line[1].split())
     assert (told.exit_code, again.exit_code) == (1, 1)
