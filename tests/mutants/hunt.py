@@ -1,6 +1,6 @@
 """Explores seed after seed with the node that PYTHONPATH names, and tells the first that breaks as a line of JSON.
 
-`hunt.py chain|other|WORKLOAD,WORKLOAD TRIES SEED ...`
+`hunt.py plain|chain|other|WORKLOAD,WORKLOAD TRIES SEED ...`
 """
 
 import json
@@ -10,25 +10,34 @@ import time
 
 import msgspec
 
+from lnsim.commands.explore import world as runs
 from lnsim.commands.explore.generate import has_adoptions, scenario_of, with_faults
-from lnsim.commands.explore.search import try_seed
-from lnsim.commands.explore.world import find_violations
+from lnsim.commands.explore.search import search
 from lnsim.scenario import workloads as wl
 from lnsim.stages.world.world import World
 
 
 def hunt(seeds):
     """Ends the process at the first complaint: a broken node can keep its run going for minutes."""
-    began_s, complain = time.perf_counter(), World.report_violation
+    began_s, complain = time.process_time(), World.report_violation
+
+    begun = []  # each run's scenario and seed
+
+    def run(scenario, seed):
+        begun.append((scenario, seed))
+        # `plant.py --root` may name a checkout that has only the second
+        return getattr(runs, "first_violations", runs.find_violations)(scenario, seed)
 
     def report(complaints):
-        workloads = with_faults(scenario_of(seed), seed).workloads
+        scenario, seed = begun[-1]
         found = {
             "seed": seed if complaints else None,
             "tried": seeds.index(seed) + 1,
-            "seconds": time.perf_counter() - began_s,
+            "seconds": time.process_time() - began_s,
             "complaints": complaints,
-            "faults": sorted({type(each).__struct_config__.tag for each in workloads if _disturbs(each)}),
+            "faults": sorted(
+                {type(each).__struct_config__.tag for each in scenario.workloads if _disturbs(each)}
+            ),
         }
         print(json.dumps(found), flush=True)
         os._exit(0)
@@ -39,9 +48,9 @@ def hunt(seeds):
         report(world.complaints)
 
     World.report_violation = report_at_once
-    for seed in seeds:
-        if complaints := try_seed(None, seed, find_violations).complaints:
-            report(complaints)
+    for tried in search(None, iter(seeds), 1, None, run):
+        if tried.complaints:
+            report(tried.complaints)
     report(())
 
 
@@ -66,7 +75,7 @@ def likely_first(seeds, about):
             set(about.split(",")) - types - {word for each in workloads for word in _words(each)}
         ), is_slow
 
-    return sorted(seeds, key=unlikeliness)
+    return list(seeds) if about == "plain" else sorted(seeds, key=unlikeliness)
 
 
 def _words(workload):

@@ -7,6 +7,7 @@ import argparse
 import compileall
 import json
 import os
+import runpy
 import shutil
 import subprocess
 import sys
@@ -58,7 +59,12 @@ def main() -> int:
     )
     asked.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="bugs at a time")
     asked.add_argument("--table", type=Path, default=None, help=f"write it there, as {TABLE.name} has it")
+    asked.add_argument("--plain", action="store_true", help="seeds in plain order, whatever a mutant needs")
+    asked.add_argument("--root", type=Path, default=ROOT, help="the checkout whose node and simulator run")
     sets = asked.add_mutually_exclusive_group()
+    sets.add_argument(
+        "--file", dest="chosen", type=bugs_in, metavar="PATH", help="only the BUGS of this Python file"
+    )
     for flag, chosen, text in (
         ("--reverts", REVERTS, "only the reverted fixes of reverts.py"),
         ("--unseen", UNSEEN, "only the first ten mutants of unseen.py"),
@@ -72,26 +78,34 @@ def main() -> int:
     seeds = [str(seed) for seed in range(options.first, options.first + options.seeds)]
     with tempfile.TemporaryDirectory(prefix="mutants-") as place:
         outcomes = []
-        for outcome in _hunted(bugs, seeds, options.tries or len(seeds), options.jobs, Path(place)):
+        for outcome in _hunted(bugs, seeds, options, Path(place)):
             outcomes.append(outcome)
             if options.table is not None:  # as far as it is: all of them take half an hour
                 options.table.write_text(table(outcomes, options.seeds))
     caught = sum(outcome.is_caught for outcome in outcomes)
     print(_summary(outcomes, options.seeds))
+    print(_cost(outcomes))
     is_whole = all(outcome.is_caught or outcome.fails_its_test for outcome in outcomes)
     return 0 if is_whole and caught >= WANTED_SHARE * len(outcomes) else 1
 
 
-def _hunted(bugs: list[Bug], seeds: list[str], tries: int, jobs: int, place: Path) -> Iterator[Outcome]:
+def bugs_in(path: str) -> list[Bug]:
+    if not (bugs := Path(path).is_file() and runpy.run_path(path).get("BUGS")):
+        raise argparse.ArgumentTypeError(f"{path}: name a Python file with `BUGS = (Bug(...), ...)`")
+    return list(bugs)
+
+
+def _hunted(bugs: list[Bug], seeds: list[str], options: argparse.Namespace, place: Path) -> Iterator[Outcome]:
     """Each job has a copy of its own, in which one bug after the other is planted."""
+    tries, jobs, root = options.tries or len(seeds), options.jobs, options.root
     copies: SimpleQueue[Path] = SimpleQueue()
     for job in range(jobs):
         copies.put(copy := place / str(job))
         for package in COPIED:
             shutil.copytree(
-                ROOT / package, copy / package, ignore=shutil.ignore_patterns("__pycache__", "node_modules")
+                root / package, copy / package, ignore=shutil.ignore_patterns("__pycache__", "node_modules")
             )
-        shutil.copy(ROOT / "pyproject.toml", copy)
+        shutil.copy(root / "pyproject.toml", copy)
         for package in ("node", "lnsim"):
             compileall.compile_dir(
                 copy / package, quiet=1, invalidation_mode=PycInvalidationMode.CHECKED_HASH
@@ -102,7 +116,8 @@ def _hunted(bugs: list[Bug], seeds: list[str], tries: int, jobs: int, place: Pat
     def hunted(bug: Bug) -> Outcome:
         copy = copies.get()
         try:
-            found, held = _with(bug, copy, [str(tries), *seeds]), True
+            order = "plain" if options.plain else bug.needs or ("chain" if bug.is_on_chain else "other")
+            found, held = _with(bug, copy, [order, str(tries), *seeds]), True
             if (seed := found["seed"]) is not None:
                 held = holds[seed] = (
                     holds[seed] if seed in holds else _run(copy, ["other", "1", str(seed)])["seed"] is None
@@ -118,13 +133,13 @@ def _hunted(bugs: list[Bug], seeds: list[str], tries: int, jobs: int, place: Pat
             yield done.result()
 
 
-def _with(bug: Bug, copy: Path, seeds: list[str]) -> dict[str, Any]:
+def _with(bug: Bug, copy: Path, arguments: list[str]) -> dict[str, Any]:
     planted = bug.planted(copy / "node")
     originals = {path: path.read_text() for path in planted}
     for path, text in planted.items():
         path.write_text(text)
     try:
-        found = _run(copy, [bug.needs or ("chain" if bug.is_on_chain else "other"), *seeds])
+        found = _run(copy, arguments)
         fails = found["seed"] is None and bug.test and _test(copy, bug) == pytest.ExitCode.TESTS_FAILED
     finally:
         for path, text in originals.items():
@@ -165,9 +180,9 @@ def _line(outcome: Outcome) -> str:
     found = outcome.found
     if found["seed"] is None:
         kind = "tested" if outcome.fails_its_test else "MISSED"
-        return f"{kind}  {outcome.bug.what} ({found['tried']} seeds, {found['seconds']:.0f} s)"
+        return f"{kind}  {outcome.bug.what} ({found['tried']} seeds, {found['seconds']:.1f} CPU s)"
     kind = "caught" if outcome.is_real else "FALSE "
-    told = f"seed {found['seed']}, {found['seconds']:.0f} s"
+    told = f"seed {found['seed']}, {found['seconds']:.1f} CPU s"
     return f"{kind}  {outcome.bug.what} ({told}): {found['complaints'][0]}"
 
 
@@ -175,6 +190,16 @@ def _summary(outcomes: list[Outcome], seeds: int) -> str:
     caught, tested = sum(each.is_caught for each in outcomes), sum(each.fails_its_test for each in outcomes)
     escaped = len(outcomes) - caught - tested
     return f"Of {len(outcomes)} bugs `explore` caught {caught} within {seeds} seeds, unit tests {tested} more, and {escaped} escaped."
+
+
+def _cost(outcomes: list[Outcome]) -> str:
+    """Without imports, and without the runs that confirm a catch. A miss counts with all its seeds."""
+    total_s, caught = (
+        sum(each.found["seconds"] for each in outcomes),
+        sum(each.is_caught for each in outcomes),
+    )
+    per_catch = f", {total_s / caught:.1f} for each catch" if caught else ""
+    return f"{total_s:.1f} CPU s in all, misses included{per_catch}."
 
 
 def table(outcomes: list[Outcome], seeds: int) -> str:
@@ -187,7 +212,7 @@ def table(outcomes: list[Outcome], seeds: int) -> str:
         "|---|---|---|---|---|---|",
     ]
     for bug, found, is_real in sorted(
-        outcomes, key=lambda outcome: (not outcome.is_caught, ALL.index(outcome.bug))
+        outcomes, key=lambda outcome: (not outcome.is_caught, (*ALL, outcome.bug).index(outcome.bug))
     ):
         if found["seed"] is None:
             by = f"`{bug.test.rpartition(':')[2]}` fails" if found["fails_its_test"] else "nothing"

@@ -5,12 +5,15 @@ from pathlib import Path
 import pytest
 from bugs import BUGS
 from reverts import REVERTS
+from training import BUGS as TRAINING
 from unseen import UNSEEN, UNSEEN_FUNDINGS
 
 NODE = Path(__file__).parents[2] / "node"
 
 
-@pytest.mark.parametrize("bug", [*BUGS, *REVERTS, *UNSEEN, *UNSEEN_FUNDINGS], ids=lambda bug: bug.what)
+@pytest.mark.parametrize(
+    "bug", [*BUGS, *REVERTS, *TRAINING, *UNSEEN, *UNSEEN_FUNDINGS], ids=lambda bug: bug.what
+)
 def test_every_mutant_applies(bug):
     for path, planted in bug.planted(NODE).items():
         assert planted != path.read_text()
