@@ -23,6 +23,7 @@ from node.errors import Refused
 
 BROKEN = 1
 SHRINK_RUNS = 30
+NO_FILE_WITH_STORIES = "--against: takes no file and no --wallet; replay a story with `lnsim run FILE`"
 TIME = re.compile(r"(\d+(?:\.\d+)?)(s|m|h)")
 SECONDS = {"s": 1, "m": 60, "h": 3_600}
 
@@ -60,6 +61,9 @@ class WalletKind(Enum):
 ScenarioFile = Annotated[
     Path | None, typer.Argument(help="Scenario to add faults to. Default: small random ones.")
 ]
+Wallet = Annotated[
+    WalletKind | None, typer.Option(help="The node's wallet in every seed. Default: each seed draws one.")
+]
 SeedCount = Annotated[
     int | None, typer.Option(min=1, help="Number of seeds. Default: 100, or until --time is up.")
 ]
@@ -85,9 +89,7 @@ def explore(
     first: Annotated[int, typer.Option(min=0, help="The first seed; the others follow.")] = 0,
     time_: Annotated[str, typer.Option("--time", help="Start no new seed after this time: 60s, 10m.")] = "",
     jobs: Annotated[int, typer.Option(min=1, help="Number of processes.")] = os.cpu_count() or 1,
-    wallet: Annotated[
-        WalletKind | None, typer.Option(help="The node's wallet in every seed. Default: each seed draws one.")
-    ] = None,
+    wallet: Wallet = None,
     keep_going: Annotated[bool, typer.Option(help="Continue after a failure, without shrinking it.")] = False,
     json: Annotated[bool, typer.Option("--json", help="Print only a JSON summary.")] = False,
     opponent: Opponent = False,
@@ -107,62 +109,61 @@ def explore(
         until_s = _seconds(time_) if time_ else None
         seeds = 100 if seeds is None and until_s is None else seeds
         numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
-        _check_modes(file, against, opponent=opponent, spec_peer=spec_peer, needs_opponent=core or forecast)
-        if unreached and (against or opponent or spec_peer):
-            raise Refused(
-                "--unreached: applies only to plain seeds; leave out --against, --opponent and --spec-peer"
-            )
+        _check_modes(
+            file,
+            against,
+            opponent=opponent,
+            spec_peer=spec_peer,
+            fights=core or forecast,
+            unreached=unreached,
+        )
         if not against and (embedded_chain or shrink_runs is not None):
             raise Refused("--embedded-chain, --shrink-runs: apply only to stories; add --against")
-        if not against:
-            if opponent:
-                _fight(
-                    numbers,
-                    jobs,
-                    until_s,
-                    wallet,
-                    on_core=core,
-                    checks_forecast=forecast,
-                    keep_going=keep_going,
-                    as_json=json,
-                )
-            if spec_peer:
-                _face_spec_peer(numbers, jobs, until_s, wallet, keep_going=keep_going, as_json=json)
-            _explore_worlds(
-                file,
-                numbers,
-                seeds,
-                until_s,
-                jobs,
-                wallet,
-                keep_going=keep_going,
-                json=json,
-                lists_unreached=unreached,
-            )
-            return
-        if file is not None or wallet is not None:
-            raise Refused("--against: takes no file and no --wallet; replay a story with `lnsim run FILE`")
-        from lnsim.commands.explore import against as stories  # noqa: PLC0415 - all drivers
+        if against:
+            if file is not None or wallet is not None:
+                raise Refused(NO_FILE_WITH_STORIES)
+            from lnsim.commands.explore import against as stories  # noqa: PLC0415 - all drivers
 
-        options = stories.StorySearch(
-            against=against,
-            jobs=jobs,
-            until_s=until_s,
-            embedded_chain=embedded_chain,
-            keep_going=keep_going,
-            shrink_runs=SHRINK_RUNS if shrink_runs is None else shrink_runs,
-            as_json=json,
+            options = stories.StorySearch(
+                against=against,
+                jobs=jobs,
+                until_s=until_s,
+                embedded_chain=embedded_chain,
+                keep_going=keep_going,
+                shrink_runs=SHRINK_RUNS if shrink_runs is None else shrink_runs,
+                as_json=json,
+            )
+            stories.explore_stories(options, numbers)
+            return
+        if opponent:
+            _fight(
+                numbers,
+                jobs,
+                until_s,
+                wallet,
+                on_core=core,
+                checks_forecast=forecast,
+                keep_going=keep_going,
+                as_json=json,
+            )
+        if spec_peer:
+            _face_spec_peer(numbers, jobs, until_s, wallet, keep_going=keep_going, as_json=json)
+        _explore_worlds(
+            file, numbers, seeds, until_s, jobs, wallet, keep_going=keep_going, json=json, unreached=unreached
         )
-        stories.explore_stories(options, numbers)
 
 
 def _check_modes(
-    file: Path | None, against: str, *, opponent: bool, spec_peer: bool, needs_opponent: bool
+    file: Path | None, against: str, *, opponent: bool, spec_peer: bool, fights: bool, unreached: bool
 ) -> None:
     """Raises Refused."""
+    if unreached and (against or opponent or spec_peer):
+        raise Refused(
+            "--unreached: applies only to plain seeds; leave out --against, --opponent and --spec-peer"
+        )
     if spec_peer and (file is not None or against or opponent):
         raise Refused("--spec-peer: draws its own channel; leave out the file, --against and --opponent")
-    if (opponent and (file is not None or against)) or (needs_opponent and not opponent):
+    if (opponent and (file is not None or against)) or (fights and not opponent):
         raise Refused(
             "--opponent draws its own networks and takes no file or --against; "
             "--core and --forecast need --opponent"
@@ -179,10 +180,10 @@ def _explore_worlds(
     *,
     keep_going: bool,
     json: bool,
-    lists_unreached: bool,
+    unreached: bool,
 ) -> None:
     """Raises Refused."""
-    from lnsim.commands.explore.transitions import Transition, unreached  # noqa: PLC0415 - as the next
+    from lnsim.commands.explore.transitions import Transition, missing_from  # noqa: PLC0415 - as the next
     from lnsim.commands.explore.world import first_violations  # noqa: PLC0415 - a whole node, which no other command waits for
 
     scenario = None if file is None else ScenarioSource.read(file, tell=True).load()
@@ -193,7 +194,7 @@ def _explore_worlds(
         typer.echo("the first seeds run", nl=False)
     kind, reached = wallet.value if wallet else None, set[Transition]()
     searching = search(
-        scenario, numbers, jobs, until_s, first_violations, kind, reached if lists_unreached else None
+        scenario, numbers, jobs, until_s, first_violations, kind, reached if unreached else None
     )
     for tried in searching:
         done += 1
@@ -213,7 +214,7 @@ def _explore_worlds(
     elapsed_s = time.passed_s
     runs = first_violations if json else _told(first_violations)
     lines = [] if keep_going else [_tell(smallest(tried, runs), quiet=json) for tried in broken]
-    missing = list(map(str, unreached(reached)))
+    missing = list(map(str, missing_from(reached)))
     if json:
         summary = {
             "seeds": done,
@@ -221,11 +222,11 @@ def _explore_worlds(
             "broken": [t.seed for t in broken],
             "reproduce": lines,
         }
-        if lists_unreached:
+        if unreached:
             summary |= {"reached": sorted(map(str, reached)), "unreached": missing}
         typer.echo(json_format.dumps(summary))
     else:
-        if lists_unreached:
+        if unreached:
             typer.echo(
                 "\n  ".join((f"{len(reached)} transitions reached, and {len(missing)} not:", *missing))
             )

@@ -65,7 +65,7 @@ class Transition(NamedTuple):
         return f"{self.subject}: {self.before} -> {self.after}"
 
 
-def unreached(reached: Collection[Transition]) -> list[Transition]:
+def missing_from(reached: Collection[Transition]) -> list[Transition]:
     expected = (
         Transition(subject, before, after)
         for subject, states in EXPECTED.items()
