@@ -36,6 +36,7 @@ class _PendingVerdict(Struct):
     deadline_s: float
     seen_from: set[int] = field(default_factory=set)  # sessions that have it: not relayed to them
     waiting: set[int] = field(default_factory=set)  # sessions that wait for the verdict
+    is_in_graph: bool = False  # its delta came before its verdict
 
 
 class GossipDeduplicator:
@@ -83,7 +84,7 @@ class GossipDeduplicator:
         if entry is None:
             return frozenset()
         waiting = self._release(entry)
-        if accepted:
+        if accepted and not entry.is_in_graph:
             entry.deadline_s = now_s + ACCEPTED_FOR_S
             self._accepted[digest] = entry
         return waiting
@@ -92,7 +93,10 @@ class GossipDeduplicator:
         """The sessions that sent this message, so that it is not relayed back to them."""
         digest = sha256(raw)
         entry = self._accepted.pop(digest, None) or self._processing.get(digest)
-        return frozenset(entry.seen_from) if entry is not None else frozenset()
+        if entry is None:
+            return frozenset()
+        entry.is_in_graph = True
+        return frozenset(entry.seen_from)
 
     def leave(self, origin: int) -> None:
         """Forget a session that has ended."""

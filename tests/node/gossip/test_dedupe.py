@@ -33,6 +33,15 @@ def test_duplicate_gossip_is_offered_to_the_backend_once():
     assert table.origins(b"m") == frozenset()
 
 
+def test_a_copy_after_the_change_and_the_verdict_is_left_to_the_graph():
+    """Only as a duplicate of the graph does its sender reach the rebroadcast log."""
+    table = GossipDeduplicator()
+    table.submit(b"m", 1, 0)
+    table.origins(b"m")
+    table.settle(b"m", True, 1)
+    assert not table.knows(b"m")
+
+
 def test_the_change_of_the_graph_may_overtake_the_verdict():
     table = GossipDeduplicator()
     table.submit(b"m", 1, 0)

@@ -200,16 +200,18 @@ class GossipCases(EdgeCaseSuite):
         channel, now_s = await self._funded(), self._now_s
         messages = channel.messages(now_s)
         first, second = ({messages[0], *messages[1 + side :: 2]} for side in (0, 1))
-        source = await self._listener()
+        sources = await self._listener(), await self._listener()
         wanted = [
-            ("their sender", source, set[bytes]()),
+            ("their sender", sources[0], set[bytes]()),
+            ("their second sender", sources[1], set()),
             ("a peer without a filter", await self._peer(), set()),
             ("a filter for tomorrow", await self._listener(now_s + DAY_S, DAY_S), set()),
             ("an empty filter", await self._listener(now_s + 5, 0), set()),
             ("a filter for one second", await self._listener(now_s, 1), first),
             ("a filter from a minute later on", await self._listener(now_s + 60, DAY_S), first | second),
         ]
-        source.send(*messages)
+        for source in sources:
+            source.send(*messages)
         await asyncio.sleep(2 * RELAY_S)
         wanted += [
             ("a later filter for the first second", await self._listener(now_s, 1), first),
