@@ -55,6 +55,7 @@ from node.wire.ids import ChannelId
 
 AT_ONCE = 8  # sweeps that share one commit of the database
 BUMP_ANSWER_S = 20.0  # that `bump` waits for its round
+MAX_ESTIMATE_AGE_S = 3_600.0  # for which an estimate stands in for one that bitcoind no longer has
 MAX_RETRY_PAUSE = 12  # calls of `retry`: a round derives the claims of every closed channel
 # by mempool policy: the same transaction will fare no better before the next block
 REJECTED = (-25, -26, -27)
@@ -129,6 +130,7 @@ class Sweeper:
         self.coins = self._bumps.coins
         self.shared_anchors = SharedAnchorPoller(runtime, client, self._sweeps, self.look)
         self._estimates = dict[int, int]()  # by target: the last that bitcoind gave
+        self._estimated_at_s = dict[int, float]()
         self._tidied_height = 0
         self._retries = 0  # since the last block
         self._is_incomplete = False  # the last round met a failure that may pass before the next block
@@ -458,17 +460,22 @@ class Sweeper:
     async def _estimate(self) -> dict[int, int]:
         """Fee estimates by confirmation target.
 
-        A missing estimate takes that of the next shorter target. If the call fails, the last known one is
-        used.
+        A missing estimate takes a recent one, or else that of the next shorter target. If the call fails, the last
+        known one is used.
         """
         last = MIN_FEERATE_PER_KW
         for target in TARGETS:
             try:
-                last = await self._client.fee_estimate(target) or last
+                estimate = await self._client.fee_estimate(target)
             except Refused as error:
                 log.warning("no_fee_estimate", error=str(error))
                 self._is_incomplete = True
                 break
+            now_s = self._runtime.monotonic()
+            if estimate:
+                last, self._estimated_at_s[target] = estimate, now_s
+            elif now_s - self._estimated_at_s.get(target, -math.inf) <= MAX_ESTIMATE_AGE_S:
+                last = self._estimates[target]
             self._estimates[target] = max(last, MIN_FEERATE_PER_KW)
         found = [self._estimates.get(target, max(last, MIN_FEERATE_PER_KW)) for target in TARGETS]
         # a shorter target is never cheaper

@@ -259,6 +259,18 @@ async def test_a_close_is_bumped_while_bitcoind_has_estimates_for_long_targets_o
     assert await rig.claims("htlc_delayed")
 
 
+async def test_claims_use_the_last_estimates_for_a_while_once_bitcoind_has_none(rig, monkeypatch):
+    async def estimates_after(answer):
+        for server in (rig.ledger.first, rig.ledger.second):
+            server.lies["estimatesmartfee"] = lambda *_: answer
+        return set((await rig.bench.backend.chain.sweeper._estimate()).values())
+
+    assert await estimates_after({"feerate": 0.0002}) == {5_000}
+    assert await estimates_after({}) == {5_000}
+    monkeypatch.setattr("node.backend.chain.feebump.sweeper.MAX_ESTIMATE_AGE_S", -1)
+    assert await estimates_after({}) == {253}
+
+
 async def test_a_child_that_only_the_fallback_relays_rises_with_each_block(rig):
     """The one in use rejects it, and its estimate is too low."""
     network = rig.ledger
