@@ -22,6 +22,7 @@ class Implementation(NamedTuple):
     log: str = ""  # its file in the data directory, if it does not log to stdout or stderr
     dual_funding: str = ""  # the option that turns it on
     replaces_splices: bool = True  # else it is not drawn to splice while a splice is pending
+    keeps_early_policy: bool = True  # else fees that are set before its graph has the channel may be lost
     refused_options: Sequence[str] = ()  # of its peer, with which it takes no channel; they are not drawn
 
 
@@ -57,12 +58,13 @@ IMPLEMENTATIONS: Mapping[str, Implementation] = {
             _values("bitcoin.defaultremotedelay", 2_016),
             _values("coop-close-target-confs", 2, 144),
             ["protocol.option-scid-alias"],
-            ["protocol.rbf-coop-close"],
-            ["protocol.no-any-segwit"],
+            # with both, its features lack a dependency, and BOLT 1 has its peer hang up
+            ["protocol.rbf-coop-close", "protocol.no-any-segwit"],
             ["protocol.no-timestamp-query-option"],
             ["protocol.no-onion-messages"],
         ),
-        r"received warning message from peer|failing link(?!.*(peer|link) exiting)|\[CRT\]",
+        r"received warning message from peer|failing link(?!.*(peer|link) (exiting|shutting down))|\[CRT\]",
+        keeps_early_policy=False,
     ),
     "cln": Implementation(
         CoreLightningDriver,

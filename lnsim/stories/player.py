@@ -18,6 +18,7 @@ from lnsim.stories import model as m
 from lnsim.stories.channels import StoryChannel, StoryChannels
 from lnsim.stories.checks import ACCEPTED, ANSWERED, CheckFailed, StoryChecks
 from lnsim.stories.fundings import FundingFollower
+from lnsim.stories.implementations import IMPLEMENTATIONS
 from lnsim.stories.known_faults import known_fault
 from lnsim.stories.model import Step, Story, other
 from lnsim.stories.network import POLL_S, StoryNetwork
@@ -252,10 +253,17 @@ class StoryPlayer:
         assert isinstance(driver, PolicyDriver), "`load` has checked it"
         for channel in self._channels.live:
             channel.ppms.pop(step.by, None)
+        is_kept = await self._keeps_policy(step.by)
         await driver.set_fees(BASE_MSAT, step.ppm)
-        for channel in self._channels.live:
+        for channel in self._channels.live if is_kept else ():
             channel.ppms[step.by] = step.ppm
         return ""
+
+    async def _keeps_policy(self, side: m.Side) -> bool:
+        if IMPLEMENTATIONS[self._network.story.node(side).implementation].keeps_early_policy:
+            return True
+        public_count = sum(channel.views[side].announced for channel in self._channels.live)
+        return sum(all(edge.updates) for edge in await self._drivers[side].edges()) >= public_count
 
     async def _in_channel(
         self, step: m.PayStep | m.HoldStep | m.SpliceStep | m.CloseStep, channel: StoryChannel
