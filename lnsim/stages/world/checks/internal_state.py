@@ -71,7 +71,7 @@ def missed_gossip(hub: Backend, peers: Mapping[str, Backend]) -> Iterator[str]:
         if hub.switchboard.session_of(peer.node_id) is None:
             continue  # its last channel was closed, and it heard no more
         who, graph = f"{name} and the hub", peer.graph
-        yield from _differences(who, "channels", graph.channels, hub.graph.channels)
+        yield from _differences(who, "channels", _unspent(graph), _unspent(hub.graph))
         yield from _differences(who, "nodes", _said(graph), _said(hub.graph))
         yield from _differences(who, "spent channels", graph.spent, hub.graph.spent)
 
@@ -81,6 +81,11 @@ def _graphs(who: str, one: NetworkGraph, other: NetworkGraph) -> Iterator[str]:
     yield from _differences(who, "channels", one.channels, other.channels)
     yield from _differences(who, "nodes", one.nodes, other.nodes)
     yield from _differences(who, "spent channels", one.spent, other.spent)
+
+
+def _unspent(graph: NetworkGraph) -> dict[int, object]:
+    """A channel's last updates may be unsent when its funding is spent, and are then never relayed (BOLT 7)."""
+    return {scid: channel for scid, channel in graph.channels.items() if scid not in graph.spent}
 
 
 def _said(graph: NetworkGraph) -> dict[bytes, bytes]:
