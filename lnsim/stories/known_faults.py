@@ -59,8 +59,14 @@ KNOWN_FAULTS = (
     KnownFault(
         "cln",
         (LOGGED_ERROR, HANGUP),
-        r"(?s)We are initiating tx_abort((?!peer_in WIRE_TX_ABORT|WIRE_INIT).)*peer_in WIRE_(UPDATE_|REVOKE_AND_ACK)",
-        "it drops the updates that cross the `tx_abort` of a failed splice command",
+        r"(?s)We are initiating tx_abort((?!peer_in WIRE_TX_ABORT|WIRE_INIT).)*peer_in WIRE_(UPDATE_|REVOKE_AND_ACK|STFU)",
+        "it drops the messages that cross the `tx_abort` of a failed splice command",
+    ),
+    KnownFault(
+        "cln",
+        (CONFIRMED,),
+        r"(?s)from CHANNELD_AWAITING_SPLICE to CHANNELD_SHUTTING_DOWN(?!.*peer_out WIRE_SPLICE_LOCKED)",
+        "it sends `shutdown` during a pending splice, and then never locks that",
     ),
     KnownFault(
         "eclair",

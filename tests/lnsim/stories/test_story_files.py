@@ -131,6 +131,6 @@ def test_only_a_message_between_a_tx_abort_and_its_echo_counts_as_dropped():
         "peer_in WIRE_REVOKE_AND_ACK\n",
     )
     own = "We are initiating tx_abort for reason: requested by user\n"
-    assert "drops the updates" in known_fault("cln", HANGUP, own + abort + revocation + echo)
+    assert "drops the messages" in known_fault("cln", HANGUP, own + abort + revocation + echo)
     assert known_fault("cln", HANGUP, own + abort + echo + revocation) == ""
     assert known_fault("cln", HANGUP, echo + abort + revocation) == ""  # it was the one to echo
