@@ -277,7 +277,7 @@ class Supervisor:
         self.given_up: list[str] = []
         self.directory = directory
         self._report = report  # (kind, text): what a person should see
-        self.spared: list[psutil.Process] = []  # what these start is not ours either
+        self.spared: list[psutil.Process] = []  # not ours, nor is what they start
         self._restarts: set[asyncio.Task[None]] = set()
         self._every_pid: list[psutil.Process] = []
         self._others = set(psutil.Process().children(recursive=True))  # there before us: not ours to end
@@ -335,7 +335,7 @@ class Supervisor:
         below = set(psutil.Process().children(recursive=True)) - self._others
         for process in self.spared:
             with contextlib.suppress(psutil.NoSuchProcess):
-                below -= set(process.children(recursive=True))
+                below -= {process, *process.children(recursive=True)}
         return len({p.pid for p in (*own, *below)})
 
     def _remember(self, child: ChildProcess) -> None:

@@ -45,7 +45,7 @@ AgainstOption = Annotated[
     typer.Option(
         metavar="NAME",
         help=f"For `relay`: start this node on a bitcoind, tuned, and compare ({', '.join(RIVALS)}). Repeatable. "
-        f"For `hosts`: {eclair.NAME}.",
+        f"For `hosts` and `failover`: {eclair.NAME}.",
     ),
 ]
 TuneOption = Annotated[
@@ -133,10 +133,9 @@ def bench(
         _refuse("--cores is for `hosts`; name that benchmark")
     if (rounds or lease_s) and "failover" not in chosen:
         _refuse("--rounds and --lease-s are for `failover`; name that benchmark")
-    if against and "failover" in chosen and not {"relay", "hosts"} & set(chosen):
-        _refuse("--against: `failover` measures only this node; leave it out")
-    if "hosts" in chosen and "relay" not in chosen and set(against or ()) - {eclair.NAME}:
-        _refuse(f"--against: `hosts` compares only with {eclair.NAME}, since no other has frontends")
+    clustered = [name for name in chosen if name in ("hosts", "failover")]
+    if clustered and "relay" not in chosen and set(against or ()) - {eclair.NAME}:
+        _refuse(f"--against: `{clustered[0]}` compares only with {eclair.NAME}, since no other has frontends")
     # a short path: Unix sockets live in it
     with tempfile.TemporaryDirectory(prefix="lnsim-bench-") as directory:
         plan = plans.quick(Path(directory)) if quick else plans.BenchmarkPlan(directory=Path(directory))
@@ -149,7 +148,7 @@ def bench(
             loads = tuple(dict.fromkeys(map(plans.RelayLoad.parse, load or ())))
             rivals = choose(against or (), tune or (), on_bitcoind="relay" in chosen)
             plan = replace(plan, rivals=rivals, loads=loads)
-            if "hosts" in chosen and eclair.NAME in plan.rivals:
+            if clustered and eclair.NAME in plan.rivals:
                 eclair.front_program()  # now, and not after minutes of measuring
             figures = measure(chosen, _aimed(plan, target or (), chain, chain_cookie, pid or ()))
         except Refused as error:

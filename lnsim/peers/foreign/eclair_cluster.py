@@ -25,6 +25,8 @@ SEED_FILE = "node_seed.dat"
 TYPE_SIZE = 2  # Eclair stores messages without their type
 # It asks bitcoind about each stored channel at a random time of this window, and ours are on no chain.
 UNWATCHED = "-Declair.router.watch-spent-window=200d"
+# By default a frontend exits if an overloaded backend is silent for a few seconds.
+OVERLOAD_TOLERANCE = {"akka.cluster.failure-detector.acceptable-heartbeat-pause": "120s"}
 NETWORK_TABLES = """
 CREATE TABLE versions (db_name PRIMARY KEY, version);
 INSERT INTO versions VALUES ('network', 2);
@@ -42,7 +44,12 @@ STORE_UPDATE = (
 class EclairCluster:
     """A standalone node if it has no frontends. `start` it, and `leave` it once its processes are stopped."""
 
-    def __init__(self, backend: EclairDriver, front_path: str, frontends: Sequence[str]) -> None:
+    def __init__(
+        self, backend: EclairDriver, front_path: str, frontends: Sequence[str], *, fails_over: bool = False
+    ) -> None:
+        """`fails_over`: processes notice a dead one as soon as by default, and those that end are restarted."""
+        self.frontends = frontends
+        self._fails_over = fails_over
         self.backend = backend
         self.processes: dict[str, ExternalProgram] = {}
         self._front_path = front_path
@@ -66,7 +73,7 @@ class EclairCluster:
             child = ExternalProgram(name, argv, supervisor.directory, is_ready, START_S)
             child.environment = {"JAVA_OPTS": java_options}
             self.processes[name] = child
-            await supervisor.supervise(child)
+            await supervisor.supervise(child, restart=self._fails_over)
 
         _store_graph(backend.directory / "regtest" / "network.sqlite", graph)
         await start(backend.name, [*await backend.command(), UNWATCHED])
@@ -121,8 +128,7 @@ class EclairCluster:
             "akka.remote.artery.canonical.hostname": LOOPBACK,
             "akka.remote.artery.canonical.port": self._akka[name].number,
             "akka.cluster.seed-nodes.0": f"akka://eclair-node@{seed}",
-            # By default a frontend exits if an overloaded backend is silent for a few seconds.
-            "akka.cluster.failure-detector.acceptable-heartbeat-pause": "120s",
+            **({} if self._fails_over else OVERLOAD_TOLERANCE),
             "akka.cluster.shutdown-after-unsuccessful-join-seed-nodes": "120s",
         }
 

@@ -146,7 +146,7 @@ class TargetStage(ProcessStage):
             self._leave_place()
 
     def spare(self, pid: int) -> None:
-        """The target is a child of this process: do not count its children as left behind by the run."""
+        """The target is a child of this process: do not count it or its children as left behind by the run."""
         self._supervisor.spared.append(psutil.Process(pid))
 
     # the peers

@@ -1,10 +1,11 @@
-"""`lnsim bench hosts --against eclair`, on a real Eclair cluster."""
+"""`lnsim bench hosts` and `failover` with `--against eclair`, on a real Eclair cluster."""
 
 import cpu_cgroups
 import pytest
 from msgspec.structs import replace
 from programs import find
 
+from lnsim.commands.bench import failover_eclair
 from lnsim.commands.bench.hosts import scaling
 from lnsim.commands.bench.plan import BenchmarkPlan
 from lnsim.commands.bench.registry import BENCHMARKS
@@ -40,3 +41,13 @@ def test_an_eclair_cluster_carries_every_load_under_its_limits(tmp_path, monkeyp
     assert row["flood"]["new_per_s"] > 0
     assert row["reconnects"]["missing"] == 0
     assert cpu_cgroups.groups_of() == []
+
+
+async def test_an_eclair_cluster_comes_back_after_each_kind_of_kill():
+    figures = await failover_eclair.run(RIVALS["eclair"], rounds=1)
+    print(figures)
+    frontend, backend = figures["frontend"], figures["backend"]
+    assert (frontend["failed_rounds"], backend["failed_rounds"]) == (0, 0)
+    assert 4 <= frontend["peers_served"] <= backend["peers_served"] == 8
+    # a load can only lengthen these: nothing happens before the backend is started again
+    assert min(backend["peers_back"]["median_s"], backend["paid"]["median_s"]) > 1.5

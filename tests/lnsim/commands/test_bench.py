@@ -12,7 +12,7 @@ from rich.console import Console
 from typer.testing import CliRunner
 
 from lnsim.commands.bench.command import _show, app
-from lnsim.commands.bench.failover import FailoverRound, summarize
+from lnsim.commands.bench.failover_rounds import FailoverRound, summarize
 from lnsim.commands.bench.internal import fee_market, onion_replay, profit
 from lnsim.commands.bench.measure import MIN_ROUNDS, TimedRound, compare, percentile
 from lnsim.commands.bench.plan import BenchmarkPlan, RelayLoad
@@ -244,7 +244,7 @@ def test_a_failed_round_of_failover_counts_at_its_limit():
     ("arguments", "words"),
     [
         (["link", "--rounds", "3"], "are for `failover`"),
-        (["failover", "--against", "eclair"], "`failover` measures only this node"),
+        (["failover", "--against", "lnd"], "`failover` compares only with eclair"),
     ],
 )
 def test_an_option_that_failover_would_ignore_is_refused(arguments, words):

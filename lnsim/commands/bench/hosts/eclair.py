@@ -2,7 +2,7 @@
 
 import contextlib
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -33,6 +33,7 @@ from lnsim.stages.cluster.cpu_limits import CpuLimits, CpuReading
 from lnsim.stages.target.stage import REGTEST, TargetChain, TargetStage
 from lnsim.stages.target.target import ChainEndpoint, TargetNode
 from node.errors import Refused
+from node.gossip.graph import Delta
 
 NAME = "eclair"
 SETTINGS = (f"peer-connection.max-no-channels={MAX_STRANGERS}", "router.sync.peer-limit=0")
@@ -60,28 +61,42 @@ async def on_eclair(
     measure: Callable[[LoadedCluster], Awaitable[Figures]],
 ) -> Figures:
     """As `load.on_cluster`, with one payer and one payee. Raises Refused."""
-    hub = NodeUnderTest(make_run_directory("rival"), cluster.frontends, QuietDisplay().say)
-    eclair: EclairCluster | None = None
+    settings = (*SETTINGS, *rival.settings)
+    graph = deltas(GraphSpec(channels=graph_channels), SEED, time.time())
 
     async def stage_of(recorder: MetricsRecorder) -> Stage:
-        assert eclair is not None, "it has started"
         return EclairStage(scenario_of(cluster, 1, graph_channels, CAPACITY_SAT), recorder, eclair)
 
     async def timeline(context: RunContext) -> Figures:
         # the JVMs compile on the same cores, and the backend has the most code
         return await LoadedEclair(context, rival.warm_up_s * (2 + cluster.frontends)).run(measure)
 
+    async with running_eclair(settings, cluster.frontends, graph, JAVA_OPTIONS) as eclair:
+        about = {"version": await eclair.backend.version(), "settings": " ".join(settings)}
+        return await perform(stage_of, timeline) | about
+
+
+@contextlib.asynccontextmanager
+async def running_eclair(
+    settings: Sequence[str],
+    frontends: int,
+    graph: Iterable[Delta],
+    java_options: str,
+    *,
+    fails_over: bool = False,
+) -> AsyncIterator[EclairCluster]:
+    """Start and fund it, on an embedded chain of its own. Raises Refused."""
+    hub = NodeUnderTest(make_run_directory("rival"), frontends, QuietDisplay().say)
+    eclair: EclairCluster | None = None
     try:
         await hub.start_chain({}, COINS * COIN_SAT)
         (directory := hub.directory / BACKEND).mkdir()
         backend = EclairDriver(require(EclairDriver.program, OPTION), BACKEND, directory, bitcoind_of(hub))
-        backend.settings, backend.is_verbose = (*SETTINGS, *rival.settings), False
-        eclair = EclairCluster(backend, front_program(), hub.frontends)
-        graph = deltas(GraphSpec(channels=graph_channels), SEED, time.time())
-        await eclair.start(hub.supervisor, graph, JAVA_OPTIONS)
+        backend.settings, backend.is_verbose = settings, False
+        eclair = EclairCluster(backend, front_program(), hub.frontends, fails_over=fails_over)
+        await eclair.start(hub.supervisor, graph, java_options)
         await fund_wallets(hub, {backend: (COINS, COIN_SAT)})
-        about = {"version": await backend.version(), "settings": " ".join(backend.settings)}
-        return await perform(stage_of, timeline) | about
+        yield eclair
     except (CallFailed, ProcessFailed) as error:
         raise Refused(str(error)) from error
     finally:
@@ -111,6 +126,9 @@ class EclairStage(TargetStage):
 
     async def stop(self) -> None:
         self.limits.lift()
+        for process in self.eclair.processes.values():  # they may have been restarted during the run
+            if process.is_up and process.pid is not None:
+                self.spare(process.pid)
         await super().stop()
 
     def limit_cpu(self, *, is_limited: bool) -> None:
