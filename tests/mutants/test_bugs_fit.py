@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 from bugs import BUGS
+from held_out import BUGS as HELD_OUT
 from reverts import REVERTS
 from training import BUGS as TRAINING
 from unseen import UNSEEN, UNSEEN_FUNDINGS
@@ -12,7 +13,7 @@ NODE = Path(__file__).parents[2] / "node"
 
 
 @pytest.mark.parametrize(
-    "bug", [*BUGS, *REVERTS, *TRAINING, *UNSEEN, *UNSEEN_FUNDINGS], ids=lambda bug: bug.what
+    "bug", [*BUGS, *REVERTS, *TRAINING, *HELD_OUT, *UNSEEN, *UNSEEN_FUNDINGS], ids=lambda bug: bug.what
 )
 def test_every_mutant_applies(bug):
     for path, planted in bug.planted(NODE).items():
