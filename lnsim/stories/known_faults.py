@@ -69,6 +69,12 @@ KNOWN_FAULTS = (
         "it sends `shutdown` during a pending splice, and then never locks that",
     ),
     KnownFault(
+        "cln",
+        (LOGGED_ERROR,),
+        r"Two equal candidates \w+ and \w+, channels (\w+) and \1",
+        "it finds a spliced channel twice among an invoice's route hints, and logs that as broken",
+    ),
+    KnownFault(
         "eclair",
         (LOGGED_ERROR,),
         r"cannot do splice: insufficient funds",
