@@ -3,7 +3,7 @@
 import re
 from typing import NamedTuple
 
-from lnsim.stories.checks import AT_REST, CONFIRMED, CRASH, HANGUP, LOGGED_ERROR
+from lnsim.stories.checks import AT_REST, CONFIRMED, CRASH, GOSSIP, HANGUP, LOGGED_ERROR
 
 
 class KnownFault(NamedTuple):
@@ -86,6 +86,12 @@ KNOWN_FAULTS = (
         r"(?s)OUT msg=ClosingSig.*IN msg=ClosingComplete.*OUT msg=Warning[^\n]*0x"
         + b"invalid rbf attempt".hex(),
         "it answers `closing_complete` after a reconnection with a warning",
+    ),
+    KnownFault(
+        "lnd",
+        (GOSSIP,),
+        r"Update edge for short_chan_id\(\d+\) got: unable to add channel: edge not found",
+        "it ignores a channel's updates once one has come while it replaced the edge of its alias",
     ),
     KnownFault(
         "ldk-node",
