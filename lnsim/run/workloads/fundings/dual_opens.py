@@ -1,5 +1,6 @@
 """The workload that opens dual-funded channels."""
 
+import asyncio
 from collections.abc import Iterator
 from functools import partial
 
@@ -7,6 +8,7 @@ from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.balances import PHASE_OPEN
 from lnsim.run.workloads.fundings.runner import (
+    ARRIVAL_S,
     MAX_FEE_SAT,
     POLL_S,
     RBF_STEP_PER_KW,
@@ -104,6 +106,8 @@ class DualOpenRunner(FundingRunner[wl.DualOpen]):
             ends = await self._ends(change)
             return by != change.initiator or ends is None or any(each["depth"] for each in ends)
 
+        if self._spec.bump_by != "initiator":  # the other side's tx_signatures may still be on its way
+            await asyncio.sleep(ARRIVAL_S)
         await self._channel_ids(change)
         if change.channel_id not in self._ledger.closed:
             await self._ask(change, command, is_excused)
