@@ -5,7 +5,17 @@ from msgspec.structs import replace
 from neighbour import installed
 from peers import PaymentFailed
 from processes import until
-from scenes import GRAPH_S, OPEN_S, at_rest, closed, open_channel, pay_both_ways, reconnect, seen_by_both
+from scenes import (
+    GRAPH_S,
+    OPEN_S,
+    at_rest,
+    closed,
+    is_usable,
+    open_channel,
+    pay_both_ways,
+    reconnect,
+    seen_by_both,
+)
 
 from node.backend.chain.splicer import QUIESCENCE_S
 
@@ -217,6 +227,6 @@ async def test_payments_beyond_the_peers_pending_splice_out_fail_and_the_channel
         (theirs,) = await friend.channels()
         with pytest.raises(PaymentFailed):
             await friend.pay_over(replace(theirs, channel_id="unchecked by the driver"), invoice["bolt11"])
-        await reconnect(splices.node, friend)
+        await splices.until(lambda: is_usable(splices.node, friend), "the channel is usable at both")
         await at_rest(splices.node)
     await splices.lock()
