@@ -132,7 +132,7 @@ def _paying_alone(dual: DualFunding, attempt: FundingAttempt, ours: Contribution
         sum(e.output.sat for e in ours.inputs) - sum(e.sat for e in ours.outputs) - dual.terms.amount_sat
     )
     needed_sat = last.fee_sat + -(-fee_sat * MIN_FEERATE_PER_KW // attempt.feerate_per_kw)  # BIP 125, rule 4
-    if not last.parameters.remote_sat or needed_sat <= fee_sat:
+    if not last.remote_inputs or needed_sat <= fee_sat:
         return ours
     if (
         needed_sat > attempt.max_fee_sat

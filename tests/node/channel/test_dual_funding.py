@@ -208,6 +208,18 @@ def test_we_pay_the_whole_replacement_if_the_peer_withdraws():
     assert (pair.a.ch.local_msat, pair.a.ch.remote_msat) == (1_000_000_000, 0)
 
 
+def test_we_outbid_a_replacement_whose_fee_the_peer_paid_without_a_contribution():
+    pair = opened(0)
+    bump(pair.b, 1_500)
+    pair.run()
+    bump(pair.a, 1_800)
+    pair.run()
+    _, theirs, ours = attempts(pair.a)
+    assert theirs.remote_inputs
+    assert not ours.remote_inputs
+    assert ours.fee_sat > theirs.fee_sat
+
+
 def test_replacements_have_limits():
     pair = opened(0)
     assert "at least 1253" in bump(pair.a, 1_100)[0].error
