@@ -24,6 +24,8 @@ from lnsim.scenario.stage import Stage
 from lnsim.scenario.workloads import HUB, FeeSpike
 
 CONVERGE_TIMEOUT_S = 30.0
+# A node that is pruned just before its next channel is known announces itself again after a minute.
+AGREE_TIMEOUT_S = CONVERGE_TIMEOUT_S + 60.0
 POLL_S = 0.5
 MAX_VIOLATIONS = 20
 MAX_PROMISES = 500  # the last invoices that are asked for
@@ -145,7 +147,7 @@ async def _inside(stage: Stage) -> list[str]:
         return not seen
 
     with contextlib.suppress(CallFailed):
-        await wait_until(agree, CONVERGE_TIMEOUT_S, "processes agree", POLL_S)
+        await wait_until(agree, AGREE_TIMEOUT_S, "processes agree", POLL_S)
     return seen
 
 
