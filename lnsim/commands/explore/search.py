@@ -68,6 +68,7 @@ def search(
     Closing the generator stops the seeds that still run.
     """
     broken = set[int]()
+    passed_once: dict[int, SeedResult] = {}  # of seeds with two runs, which may end in either order
     due = (
         each
         for each in _in_order(seeds, jobs, until_s, has_short_runs=base is None)
@@ -78,10 +79,17 @@ def search(
         for (seed, is_short), result in results:
             if reached is not None:
                 reached |= result.transitions
-            if seed not in broken and (result.complaints or not is_short):
-                yield result
+            if seed in broken:
+                continue
             if result.complaints:
                 broken.add(seed)
+                yield result
+            elif base is not None or not short_runs.among([seed]):
+                yield result
+            elif earlier := passed_once.pop(seed, None):
+                yield earlier if is_short else result
+            else:
+                passed_once[seed] = result
 
 
 def _in_order(
