@@ -3,16 +3,20 @@
 import gc
 import os
 import signal
+import sys
 from pathlib import Path
 
 import pytest
+import ram_disk
 import suites
 from hypothesis import HealthCheck, is_hypothesis_test, settings
+
+from node.runtime.gc_freeze import freeze_gc
 
 gc.disable()  # until the tests are collected, which makes little garbage
 
 pytest.register_assert_rewrite(
-    *(path.stem for path in Path(__file__).with_name("support").glob("*.py") if path.stem != "suites")
+    *(path.stem for path in Path(__file__).with_name("support").glob("*.py") if path.stem not in sys.modules)
 )
 
 # What runs in the background (nohup, some CI runners) ignores SIGINT, and so does all that it starts: Ctrl-C tests need it.
@@ -50,6 +54,15 @@ def pytest_addoption(parser):
     )
     parser.addoption("--fast", action="store_true", help="only the tests of `make test`")
     parser.addoption("--without-fast", action="store_true", help="all but the tests of `make test`")
+    parser.addoption(
+        "--ram-disk", action="store_true", help="keep temporary files in /dev/shm, if it has room"
+    )
+
+
+@pytest.hookimpl(tryfirst=True)  # before pytest chooses its temporary directory
+def pytest_configure(config):
+    if config.getoption("ram_disk"):
+        ram_disk.use(config)
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -80,8 +93,7 @@ def pytest_collection_modifyitems(config, items):
 
 def pytest_collection_finish():
     """A full garbage collection over all modules and tests would stall a test with timers for half a second."""
-    gc.collect()
-    gc.freeze()
+    freeze_gc()
     gc.enable()
 
 

@@ -73,13 +73,18 @@ def run_world(
 def _rare_collections() -> Iterator[None]:
     """A world makes few cycles and many long-lived values, which the collector would look at again and again."""
     thresholds = gc.get_threshold()
-    gc.freeze()
+    caller_has_frozen = gc.get_freeze_count() > 0  # `unfreeze` would undo that too
+    if caller_has_frozen:
+        gc.collect()
+    else:
+        gc.freeze()
     gc.set_threshold(*COLLECTIONS)
     try:
         yield
     finally:
         gc.set_threshold(*thresholds)
-        gc.unfreeze()
+        if not caller_has_frozen:
+            gc.unfreeze()
 
 
 async def _until_violation(scenario_run: ScenarioRun) -> RunResult:
