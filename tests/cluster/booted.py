@@ -10,13 +10,12 @@ import shlex
 import shutil
 import signal
 import subprocess
-import threading
-import time
 from pathlib import Path
 
 import psutil
 from hosts import Host
 from machine import PATH
+from waiting import block_until
 
 COMMAND_S = 600
 PATIENCE_S = 300
@@ -87,11 +86,7 @@ SSH_UNITS = {
 
 
 def until(condition, what: str, patience_s: float = PATIENCE_S):
-    end_s = time.monotonic() + patience_s
-    while not (found := condition()):
-        assert time.monotonic() < end_s, f"not within {patience_s} s: {what}"
-        threading.Event().wait(0.5)
-    return found
+    return block_until(condition, patience_s, what, poll_s=0.5)
 
 
 def own_cgroup() -> Path | None:

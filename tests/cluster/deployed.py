@@ -16,9 +16,10 @@ from guide import Guide
 from hosts import Host, Lan
 from ldk_peer import LdkPeer
 from machine import ROOT, Machines
-from processes import Child, until
+from processes import Child
 from services import START_S, Database, HostRpc, PrivateTor, start_chain
 from systemd import Unit
+from waiting import until
 
 from lnsim.process.api_client import NodeApiClient
 from node.config.model import BackendConfig

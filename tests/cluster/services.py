@@ -8,7 +8,7 @@ from pathlib import Path
 from chain_rpc import JsonRpc
 from hosts import Host
 from postgres_server import Server
-from processes import until
+from waiting import until
 
 from tor.daemon import BASE
 from tor.testnet import TorNetwork

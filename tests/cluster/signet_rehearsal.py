@@ -11,10 +11,11 @@ import struct
 import subprocess
 import sys
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 import aiohttp
+import waiting
 from dns_seed import DOMAIN, DnsSeed, label_of
 from gossip_pen import Pen
 
@@ -50,15 +51,14 @@ def say(text):
 async def until(condition, what, within_s=PATIENCE_S):
     """A program that does not answer yet counts as not yet."""
     began_s = time.monotonic()
-    while time.monotonic() < began_s + within_s:
-        try:
-            if result := await condition():
-                say(f"{what}: after {time.monotonic() - began_s:.0f} s")
-                return result
-        except (aiohttp.ClientError, subprocess.CalledProcessError):
-            pass
-        await asyncio.sleep(POLL_S)
-    raise AssertionError(f"never: {what}")
+
+    async def answer():
+        with suppress(aiohttp.ClientError, subprocess.CalledProcessError):
+            return await condition()
+
+    result = await waiting.until(answer, within_s, what, poll_s=POLL_S)
+    say(f"{what}: after {time.monotonic() - began_s:.0f} s")
+    return result
 
 
 def ends(scid):

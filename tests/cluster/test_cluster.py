@@ -8,7 +8,7 @@ import ssl
 import pytest
 from deployed import DATABASE, LEASE_S, PEERS, talk_tls
 from hosts import give_up, lacking, netem_refused
-from processes import until
+from waiting import until
 
 from lnsim.process.api_client import CallFailed
 

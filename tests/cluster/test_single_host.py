@@ -7,8 +7,8 @@ import pytest
 import yaml
 from guide import TOKEN, Guide
 from machine import ROOT
-from processes import until
 from services import START_S, start_chain
+from waiting import until
 
 pytestmark = pytest.mark.cluster
 

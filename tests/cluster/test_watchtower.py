@@ -11,8 +11,8 @@ import pytest
 from deployed import BITCOIND, DATABASE
 from guide import Guide
 from machine import ROOT
-from processes import until
 from services import START_S, Database, start_chain
+from waiting import until
 
 from lnsim.process.api_client import NodeApiClient
 

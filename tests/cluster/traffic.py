@@ -7,7 +7,7 @@ from deployed import FRONT_DOOR, Deployed
 from ldk_peer import LdkFailed, LdkPeer
 from msgspec import Struct
 from peers import PaymentFailed
-from processes import until
+from waiting import until
 
 from lnsim.process.api_client import CallFailed
 

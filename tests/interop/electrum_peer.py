@@ -4,7 +4,8 @@ import signal
 
 from chain_rpc import JsonRpc
 from peers import START_S, Peer
-from processes import WHERE, until
+from processes import WHERE
+from waiting import until
 
 from lnsim.peers.foreign.electrum import ElectrumDriver
 

@@ -4,7 +4,7 @@ import time
 from typing import Self
 
 from chain_rpc import JsonRpc
-from processes import until
+from waiting import until
 
 from lnsim.chain.server import ChainServer, ChainServerOptions
 

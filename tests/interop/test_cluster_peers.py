@@ -6,7 +6,7 @@ from cluster_node import CallFailed
 from ldk_peer import LdkFailed, hop
 from peer_channels import FEES, knows, opened_by_peer, opened_by_us, pays
 from peers import PaymentFailed
-from processes import until
+from waiting import until
 
 pytestmark = pytest.mark.interop
 

@@ -2,7 +2,7 @@
 
 import pytest
 from peer_channels import FEES, knows, opened_by_peer, opened_by_us
-from processes import until
+from waiting import until
 
 pytestmark = pytest.mark.interop
 

@@ -2,7 +2,7 @@
 
 import pytest
 from peer_channels import opened_by_peer, pays
-from processes import until
+from waiting import until
 
 pytestmark = pytest.mark.interop
 

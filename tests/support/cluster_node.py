@@ -11,7 +11,7 @@ import aiohttp
 import yaml
 from chain_rpc import JsonRpc
 from ports import free_port
-from processes import until
+from waiting import until
 
 from node.rpc.asynchronous import KEEP_ALIVE_S
 

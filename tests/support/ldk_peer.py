@@ -4,7 +4,7 @@ import asyncio
 
 from chain_rpc import JsonRpc
 from peers import PAYMENT_S, START_S, Peer, SettledPayment
-from processes import until
+from waiting import until
 
 from lnsim.peers.foreign.ldk import EVENT_S, LdkDriver, LdkFailed
 

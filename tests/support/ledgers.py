@@ -8,10 +8,10 @@ import base64
 import http.client
 import json
 import subprocess
-import threading
 import time
 
 from ports import HOST, free_port
+from waiting import block_until
 
 from lnsim.chain.embedded import EmbeddedBitcoind
 from node.backend.chain.bitcoind.client import BitcoindClient
@@ -185,11 +185,8 @@ class CoreLedger(Ledger):
 
     def _start(self, *options):
         self._process = subprocess.Popen([*self._command, *options])
-        end_s = time.monotonic() + START_S
-        while not self._answers():
-            assert self._process.poll() is None, "bitcoind ended"
-            assert time.monotonic() < end_s, "bitcoind does not answer"
-            threading.Event().wait(0.05)
+        block_until(lambda: self._answers() or self._process.poll() is not None, START_S, "bitcoind answers")
+        assert self._process.poll() is None, "bitcoind ended"
 
     def _answers(self):
         try:

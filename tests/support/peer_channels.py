@@ -1,6 +1,6 @@
 """Channels and payments between our cluster and a real peer."""
 
-from processes import until
+from waiting import until
 
 FEES = {"base_msat": 1_000, "ppm": 0, "cltv_delta": 80}
 

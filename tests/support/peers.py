@@ -4,7 +4,8 @@ from abc import ABC, abstractmethod
 from urllib.parse import urlsplit
 
 from chain_rpc import JsonRpc
-from processes import Child, until
+from processes import Child
+from waiting import until
 
 from lnsim.peers.foreign.driver import BitcoindAccess, PaymentFailed, PeerChannel, SettledPayment
 

@@ -7,7 +7,7 @@ import shutil
 import signal
 import sysconfig
 import tempfile
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from pathlib import Path
 
 from missing import missing
@@ -18,7 +18,6 @@ ROOT = Path(__file__).parents[2]
 INTEROP = ROOT / "tests" / "interop"
 PEERS = ROOT / ".peers"
 END_S = 5
-POLL_S = 0.05
 MAX_LINE = 1 << 24  # a graph in one JSON line
 
 WHERE = {
@@ -37,16 +36,6 @@ def require(peer: str) -> None:
         lacks = "there is no node on this machine"
     if lacks:
         missing(f"real peer {peer}: {lacks}; run `make peers`")
-
-
-async def until(condition: Callable[[], Awaitable], timeout_s: float, what: str):
-    """The first true value of `condition`, asked again and again; TimeoutError names what did not happen."""
-    deadline = asyncio.get_running_loop().time() + timeout_s
-    while not (value := await condition()):
-        if asyncio.get_running_loop().time() > deadline:
-            raise TimeoutError(f"{what}: not within {timeout_s:g} s")
-        await asyncio.sleep(POLL_S)
-    return value
 
 
 class Child:

@@ -3,13 +3,12 @@
 import asyncio
 import json
 import signal
-import threading
-import time
 from contextlib import suppress
 
 from backend_bench import BenchRuntime
 from ledgers import CoreLedger
 from ports import HOST, free_port
+from waiting import block_until
 
 from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.chain.model import ValidationRejected
@@ -204,10 +203,10 @@ class CoreNetwork(Network):
         return self._connections[-1].client
 
     def relay(self):
-        end_s = time.monotonic() + RELAY_S
-        while not all(each.is_dead or self._agrees(each) for each in (self.first, self.second)):
-            assert time.monotonic() < end_s, "the bitcoinds do not agree"
-            threading.Event().wait(0.02)
+        def agree():
+            return all(each.is_dead or self._agrees(each) for each in (self.first, self.second))
+
+        block_until(agree, RELAY_S, "the bitcoinds agree", poll_s=0.02)
 
     def _agrees(self, follower):
         same_tip = follower.rpc("getbestblockhash") == self.ledger.rpc("getbestblockhash")

@@ -8,8 +8,9 @@ from typing import Self
 
 from chain_rpc import JsonRpc, RpcFailed
 from ports import HOST, free_port
-from processes import Child, until
+from processes import Child
 from programs import find, ours
+from waiting import until
 
 from lnsim.peers.foreign.bitcoind import cli_for, command
 from lnsim.peers.foreign.driver import BitcoindAccess

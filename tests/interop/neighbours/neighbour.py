@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 from bitcoin import Bitcoin
-from processes import Child, until
+from processes import Child
 from programs import VARIABLES, find
+from waiting import until
 
 from lnsim.peers.foreign.core_lightning import CoreLightningDriver
 from lnsim.peers.foreign.driver import COINS, NodeDriver

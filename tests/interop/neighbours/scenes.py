@@ -9,7 +9,7 @@ from bitcoin import COINS, Bitcoin
 from chain_rpc import RpcFailed
 from cluster_node import ClusterNode
 from neighbour import Neighbour
-from processes import until
+from waiting import until
 
 from node.bitcoin.block import serialize_transaction
 from node.bitcoin.transaction import TxIn, TxOut

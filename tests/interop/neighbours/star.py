@@ -15,9 +15,9 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from bitcoin import Bitcoin
 from cluster_node import ClusterNode
 from neighbour import KINDS, Neighbour
-from processes import until
 from programs import bitcoind_version, find
 from scenes import GRAPH_S, OPEN_S, PUSH_MSAT, meet
+from waiting import until
 
 FEES = {"base_msat": 1_234, "ppm": 567, "cltv_delta": 80}  # odd ones, so that fees have to be rounded
 FRIENDS = {name: name for name in KINDS} | {"lnd-2": "lnd"}

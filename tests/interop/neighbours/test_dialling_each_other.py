@@ -7,7 +7,7 @@ from itertools import count, product
 import pytest
 from cluster_node import ClusterNode
 from neighbour import installed
-from processes import until
+from waiting import until
 
 from lnsim.process.api_client import CallFailed
 from node.runtime import seed_file

@@ -4,8 +4,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 from neighbour import KINDS, Neighbour, installed
-from processes import until
 from scenes import CHANNEL_SAT, OPEN_S, PUSH_MSAT, closed, meet, pay_both_ways, pays, seen_by_both
+from waiting import until
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 

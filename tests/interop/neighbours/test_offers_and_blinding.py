@@ -9,8 +9,8 @@ import pytest
 import pytest_asyncio
 from neighbour import installed, needs
 from peers import PaymentFailed
-from processes import until
 from star import Star, star
+from waiting import until
 
 from lnsim.process.api_client import CallFailed
 

@@ -7,9 +7,9 @@ import pytest_asyncio
 from bitcoin import PASSWORD, USER, Bitcoin
 from chain_rpc import JsonRpc
 from cluster_node import LNNODE, CallFailed, ClusterNode
-from processes import until
 from programs import VARIABLES, find
 from scenes import attach, fill, pays
+from waiting import until
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 MISSING = pytest.mark.skipif(not find("bitcoind"), reason=f"no bitcoind in PATH or {VARIABLES['bitcoind']}")

@@ -5,7 +5,6 @@ import resource
 
 import pytest
 from neighbour import Neighbour, installed
-from processes import until
 from scenes import (
     all_know,
     at_rest,
@@ -18,6 +17,7 @@ from scenes import (
     reconnect,
     session_of,
 )
+from waiting import until
 
 from lnsim.peers.foreign.core_lightning import CoreLightningDriver
 

@@ -16,9 +16,9 @@ import aiohttp
 import pytest
 from neighbour import Neighbour, needs
 from ports import free_port
-from processes import until
 from programs import find, ours
 from scenes import GRAPH_S, OPEN_S, open_channel
+from waiting import until
 
 from lnsim.peers.foreign.core_lightning import CoreLightningDriver
 from lnsim.peers.foreign.eclair import PASSWORD

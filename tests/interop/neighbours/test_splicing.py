@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 from neighbour import installed
 from peers import PaymentFailed
-from processes import until
 from scenes import (
     GRAPH_S,
     OPEN_S,
@@ -16,6 +15,7 @@ from scenes import (
     reconnect,
     seen_by_both,
 )
+from waiting import until
 
 from node.backend.chain.splicer import QUIESCENCE_S
 

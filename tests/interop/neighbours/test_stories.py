@@ -7,7 +7,6 @@ from itertools import cycle, product
 import aiohttp
 import pytest
 from peers import PaymentFailed
-from processes import until
 from scenes import (
     all_know,
     at_rest,
@@ -20,6 +19,7 @@ from scenes import (
     reconnect,
     session_of,
 )
+from waiting import until
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 

@@ -10,8 +10,8 @@ from bitcoin import PASSWORD, USER
 from cluster_node import Process
 from neighbour import Neighbour, needs
 from ports import HOST, free_port
-from processes import until
 from scenes import OPEN_S, at_rest, open_channel, pays
+from waiting import until
 
 from lnsim.peers.foreign.lnd import Lnd
 from node.backend.store import identity

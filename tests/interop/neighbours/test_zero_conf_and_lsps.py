@@ -5,8 +5,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 from neighbour import KINDS, Neighbour, installed, needs
-from processes import until
 from scenes import CHANNEL_SAT, OPEN_S, PUSH_MSAT, attach, meet, pay_both_ways, pays
+from waiting import until
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(900)]
 

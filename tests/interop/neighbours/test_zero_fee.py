@@ -9,9 +9,9 @@ import pytest_asyncio
 from bitcoin import COIN_BTC, PASSWORD, USER, Bitcoin
 from chain_rpc import JsonRpc
 from neighbour import NEIGHBOURS, Neighbour, needs
-from processes import until
 from programs import bitcoind_version
 from scenes import CLOSE_S, OPEN_S, at_rest, fill, open_channel, pay_both_ways, pays
+from waiting import until
 
 pytestmark = [pytest.mark.neighbours, pytest.mark.timeout(1_500), needs("eclair")]
 

@@ -1,9 +1,10 @@
 """The backend is away: what a frontend does alone, what it keeps, and what it says when there is one again."""
 
 import asyncio
-from collections.abc import Callable
+from functools import partial
 
 import pytest
+import waiting
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
@@ -32,15 +33,7 @@ from node.link.messages import (
 from node.wire import bolt1, bolt7
 from node.wire.codec import decode, encode
 
-MAX_TURNS = 200_000  # of the loop; only a failing test takes so many
-
-
-async def until(condition: Callable[[], object]) -> None:
-    for _ in range(MAX_TURNS):
-        if condition():
-            return
-        await asyncio.sleep(0)
-    raise AssertionError("it never happened")
+until = partial(waiting.until, poll_s=0)
 
 
 def error(text: bytes) -> bytes:
