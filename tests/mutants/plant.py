@@ -14,6 +14,7 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import contextmanager
 from pathlib import Path
 from py_compile import PycInvalidationMode
 from queue import SimpleQueue
@@ -133,26 +134,34 @@ def _hunted(bugs: list[Bug], seeds: list[str], options: argparse.Namespace, plac
             yield done.result()
 
 
-def _with(bug: Bug, copy: Path, arguments: list[str]) -> dict[str, Any]:
+@contextmanager
+def applied(bug: Bug, copy: Path) -> Iterator[None]:
     planted = bug.planted(copy / "node")
     originals = {path: path.read_text() for path in planted}
     for path, text in planted.items():
         path.write_text(text)
     try:
-        found = _run(copy, arguments)
-        fails = found["seed"] is None and bug.test and _test(copy, bug) == pytest.ExitCode.TESTS_FAILED
+        yield
     finally:
         for path, text in originals.items():
             path.write_text(text)
+
+
+def _with(bug: Bug, copy: Path, arguments: list[str]) -> dict[str, Any]:
+    with applied(bug, copy):
+        found = _run(copy, arguments)
+        fails = found["seed"] is None and bug.test and _test(copy, bug) == pytest.ExitCode.TESTS_FAILED
     return {**found, "fails_its_test": fails and _test(copy, bug) == pytest.ExitCode.OK}
 
 
 def _test(copy: Path, bug: Bug) -> int:
     argv = [sys.executable, "-m", "pytest", "-n", "0", bug.test]
-    return subprocess.run(argv, env=_environment(copy), cwd=copy, capture_output=True, check=False).returncode
+    return subprocess.run(
+        argv, env=environment_of(copy), cwd=copy, capture_output=True, check=False
+    ).returncode
 
 
-def _environment(copy: Path) -> dict[str, str]:
+def environment_of(copy: Path) -> dict[str, str]:
     """The copy keeps its first bytecode, which is checked by hash: a file may change twice within a second."""
     return {**os.environ, "PYTHONPATH": str(copy), "PYTHONDONTWRITEBYTECODE": "1"}
 
@@ -161,7 +170,7 @@ def _run(copy: Path, arguments: list[str]) -> dict[str, Any]:
     try:
         ended = subprocess.run(
             [sys.executable, str(HUNT), *arguments],
-            env=_environment(copy),
+            env=environment_of(copy),
             cwd=copy,
             capture_output=True,
             text=True,

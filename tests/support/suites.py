@@ -25,8 +25,8 @@ SLOW_MARKERS = frozenset(
     ("cluster", "e2e", "exploration", "interop", "neighbours", "scenarios", "systemd", "tools", "tor")
 )
 
-# Seeds of `explore`: the few that catch the most mutants (docs/develop/mutation-testing.md).
-FAST_SEEDS = (1, 3, 4, 6, 9, 29)
+# Seeds of `explore`: the few that catch the most mutants, the best first (docs/develop/mutation-testing.md).
+FAST_SEEDS = (3, 1, 29, 4, 6, 9)
 FAST_TESTS = (
     "tests/e2e/test_kill.py::test_a_frontend_is_killed_and_its_peers_pay_on_through_the_other",
     *(
