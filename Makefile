@@ -15,7 +15,7 @@ AFTER_TEST ?=
 REST := $(if $(AFTER_TEST),-- --without-fast)
 REPORTS := .tox/reports
 QUIET := export PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -qq"
-SIDE_BY_SIDE := $(BIN)/tox run-parallel --parallel 3 --parallel-no-spinner -e
+SIDE_BY_SIDE := $(BIN)/tox run-parallel --parallel all --parallel-no-spinner -e
 
 .PHONY: venv demo check test test-all test-long test-repeat peers dist upgrade clean
 
@@ -70,7 +70,7 @@ test-all: venv peers
 	@status=0; $(QUIET); \
 		$(if $(AFTER_TEST),,$(SIDE_BY_SIDE) lint,types || status=$$?;) \
 		$(BIN)/tox run -e unit $(REST) || status=$$?; \
-		$(SIDE_BY_SIDE) interop,cluster,explorations $(REST) || status=$$?; \
+		$(SIDE_BY_SIDE) interop,tor,cluster,explorations $(REST) || status=$$?; \
 		$(BIN)/python .ci/summary.py $(REPORTS) || status=1; exit $$status
 
 # Hours, and not in CI: new seeds, new examples for the property tests, real Lightning nodes, all scenarios, the soaks.

@@ -32,7 +32,6 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "lnsim"))
 
 # What takes a minute or more goes first: workers take whole files, and the last ones to be taken should be short.
 LONG = (
-    "tests/tor/test_onion_service.py",
     "tests/lnsim/commands/test_demo.py",
     "tests/interop/test_mixed_network.py",
     "tests/lnsim/commands/test_bench.py",
@@ -40,11 +39,10 @@ LONG = (
     "tests/e2e/test_init_and_join.py",
     "tests/docs/test_guides.py",
     "tests/scenarios/test_library.py",
-    "tests/tor/test_same_key.py",
-    "tests/tor/test_onion_scenario.py",
     "tests/e2e/test_standby.py",
-    "tests/tor/test_onionbalance.py",
-    "tests/tor/test_dial_out.py",
+    "tests/interop/test_target_ldk.py",
+    "tests/lndapi/test_lnd_rest.py",
+    "tests/lnsim/devnet/test_kept_network.py",
 )
 
 
@@ -63,6 +61,11 @@ def pytest_addoption(parser):
 def pytest_configure(config):
     if config.getoption("ram_disk"):
         ram_disk.use(config)
+
+
+def pytest_xdist_auto_num_workers():
+    """One more than there are cores, since some tests wait for a timer or a server."""
+    return (os.cpu_count() or 1) + 1
 
 
 def pytest_ignore_collect(collection_path, config):
