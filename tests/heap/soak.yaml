@@ -1,5 +1,5 @@
 # The steady load of `soak` at six times its rates, for measure.py.
-duration_s: 240
+duration_s: $duration_s
 modes: [cluster]
 topology:
   cluster:
@@ -17,5 +17,5 @@ workloads:
   - {run: connection_churn, group: visitors, rate_per_s: 3}
   - {run: sync_storm, group: visitors, start_s: 10, every_s: 50}
   - {run: peer_offline, group: movers, start_s: 5, every_s: 20, for_s: 1}
-  - {run: channel_churn, group: movers, duration_s: 225, rate_per_s: 12/min, arrivals: fixed, capacity_sat: 100_000, open_for_s: 10, announce: true}
+  - {run: channel_churn, group: movers, duration_s: $churn_s, rate_per_s: 12/min, arrivals: fixed, capacity_sat: 100_000, open_for_s: 10, announce: true}
   - {run: withdraw, group: movers, start_s: 17, every_s: 30}

@@ -9,6 +9,7 @@ import json
 import os
 import sys
 import time
+import tracemalloc
 from pathlib import Path
 
 CACHE_ENTRIES = 32
@@ -73,8 +74,16 @@ async def sample(backend, path: Path) -> None:
             "bytes: wallet history": wallet_bytes,
             "bytes: all else": heap.uordblks + heap.hblkhd - sqlite_bytes - wallet_bytes,
         }
-        line = json.dumps([time.monotonic(), sizes | entries(backend)])
-        await asyncio.to_thread(append, path, line)
+        if tracemalloc.is_tracing():
+            sizes = traced_bytes()  # its own tables distort the others
+        append(path, json.dumps([time.monotonic(), sizes | entries(backend)]))
+        del sizes
+
+
+def traced_bytes() -> dict[str, int]:
+    """By the source line that allocated them."""
+    lines = tracemalloc.take_snapshot().statistics("lineno")
+    return {f"allocated at {line.traceback[0]}": line.size for line in lines}
 
 
 def append(path: Path, line: str) -> None:
@@ -90,6 +99,8 @@ def install(path: Path) -> None:
 
     async def start_and_sample(backend, *arguments, **options):
         await start(backend, *arguments, **options)
+        if os.environ["HEAP_TRACE"]:
+            tracemalloc.start()
         backend.heap_sampler = asyncio.create_task(sample(backend, path))
 
     Backend.start = start_and_sample
