@@ -111,7 +111,7 @@ async def test_everyday_commands(cluster):
     )
 
     await move_balance(cluster, place, name)
-    assert "matches no channel" in await lnnode(cluster, "close", "ff", "--yes", status=2)
+    assert "matches no channel" in await lnnode(cluster, "close", "ff" * 8, "--yes", status=2)
     assert "cooperative close started" in await lnnode(cluster, "close", channel["short_channel_id"], "--yes")
 
 
