@@ -69,8 +69,7 @@ test-all: venv peers
 	@$(if $(AFTER_TEST),find $(REPORTS) -name '*.xml' ! -name fast.xml -delete,rm -rf $(REPORTS))
 	@status=0; $(QUIET); \
 		$(if $(AFTER_TEST),,$(SIDE_BY_SIDE) lint,types || status=$$?;) \
-		$(BIN)/tox run -e unit $(REST) || status=$$?; \
-		$(SIDE_BY_SIDE) interop,tor,cluster,explorations $(REST) || status=$$?; \
+		$(SIDE_BY_SIDE) unit,interop,tor,cluster,explorations $(REST) || status=$$?; \
 		$(BIN)/python .ci/summary.py $(REPORTS) || status=1; exit $$status
 
 # Hours, and not in CI: new seeds, new examples for the property tests, real Lightning nodes, all scenarios, the soaks.

@@ -4,6 +4,8 @@ import json
 import os
 import shutil
 import subprocess
+import tempfile
+from pathlib import Path
 
 import pytest
 from installed_host import Terminal, lnnode
@@ -29,14 +31,21 @@ def config(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def drop_in(config, tmp_path, monkeypatch):
+def host_key():
+    """systemd refuses one on a RAM disk, where `tmp_path` may be."""
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
+        yield Path(directory) / "host-key"
+
+
+@pytest.fixture
+def drop_in(config, host_key, tmp_path, monkeypatch):
     """The configuration is the system's, and has a unit."""
     monkeypatch.setattr(units, "CONFIG_DIR", tmp_path)
     monkeypatch.setattr(service, "UNIT_DIRECTORY", tmp_path)
     monkeypatch.setattr(service, "SYSTEMD_RUNS", tmp_path / "none")
     monkeypatch.setattr(seed_file, "CREDENTIAL_FILE", tmp_path / "seed-key.cred")
     monkeypatch.setattr(seed_file, "UNLOCKED_FILE", tmp_path / "run" / "passphrase")
-    monkeypatch.setenv("SYSTEMD_CREDENTIAL_SECRET", str(tmp_path / "host-key"))
+    monkeypatch.setenv("SYSTEMD_CREDENTIAL_SECRET", str(host_key))
     (tmp_path / "lnnode-backend.service").touch()
     return tmp_path / "lnnode-backend.service.d" / "seed.conf"
 
@@ -120,7 +129,7 @@ def test_a_terminal_is_asked_and_shows_no_passphrase(config, tmp_path):
 
 @needs_root
 @pytest.mark.skipif(not shutil.which("systemd-creds"), reason="systemd is not installed")
-def test_the_unit_gets_a_credential_that_opens_the_seed(config, drop_in, tmp_path, monkeypatch):
+def test_the_unit_gets_a_credential_that_opens_the_seed(config, drop_in, host_key, tmp_path, monkeypatch):
     for _ in range(2):
         lnnode("seed", "encrypt", config, "--systemd", "--yes")
     name, file = drop_in.read_text().partition("LoadCredentialEncrypted=")[2].strip().split(":")
@@ -131,7 +140,7 @@ def test_the_unit_gets_a_credential_that_opens_the_seed(config, drop_in, tmp_pat
         ["systemd-creds", "decrypt", f"--name={name}", file, tmp_path / "credentials" / name], check=True
     )
     monkeypatch.setenv("CREDENTIALS_DIRECTORY", str(tmp_path / "credentials"))
-    (tmp_path / "host-key").unlink()
+    host_key.unlink()
     assert loaded(tmp_path) == SEED
     lnnode("seed", "decrypt", config)
     assert (drop_in.exists(), seed_file.CREDENTIAL_FILE.exists()) == (False, False)

@@ -1,12 +1,14 @@
 """A backend killed at any bitcoind call during a sweep claims the rest after its restart, once."""
 
 import asyncio
+from contextlib import closing
 
 import pytest
 from force_closes import close, left, mine
 from forwards import PREIMAGE, forward
 from wallets import ON_BOTH_WALLETS, ON_BUILTIN
 
+from lnsim.chain.embedded import EmbeddedBitcoind
 from node.channel import effects as fx
 from node.channel.onchain.spends import SETTLED_BLOCKS
 from node.wire.features import ChannelType
@@ -14,6 +16,14 @@ from node.wire.features import ChannelType
 pytestmark = [pytest.mark.exploration, ON_BUILTIN]
 
 POINTS = range(1, 18, 4)  # it asks a score
+
+
+@pytest.fixture
+def chain():
+    """One for each test: the blocks of earlier tests would slow every call of the miner's wallet."""
+    with closing(EmbeddedBitcoind(lambda: 1_760_000_000.0, blocks=130)) as node:
+        node.txindex = False
+        yield node
 
 
 class MortalClient:
