@@ -10,6 +10,8 @@ import runpy
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
 from py_compile import PycInvalidationMode
@@ -29,7 +31,6 @@ def main() -> None:
     parser.add_argument("words", nargs="*", help="only mutants with one of these in their names or files")
     words = parser.parse_args().words or [""]
     bugs = [bug for bug in BUGS if any(word in bug.what + bug.file for word in words)]
-    caught = 0
     with tempfile.TemporaryDirectory(prefix="mutants-") as directory:
         clone = Path(directory)
         subprocess.run(["git", "clone", "--quiet", ROOT, clone], check=True)
@@ -37,37 +38,61 @@ def main() -> None:
             compileall.compile_dir(
                 clone / package, quiet=1, invalidation_mode=PycInvalidationMode.CHECKED_HASH
             )
-        for bug in bugs:
-            with applied(bug, clone):
-                test = next(filter(None, (first_failure(clone, *step) for step in steps(bug))), None)
+        caught = 0
+        for bug, test in failing_tests(bugs, clone):
             outcome = "MISSED" if test is None else "caught" if passes(clone, test) else "FALSE "
             caught += outcome == "caught"
             print(f"{outcome}  {bug.what}: {test or 'no test fails'}", flush=True)
     print(f"`make test` caught {caught} of {len(bugs)}.")
 
 
-def steps(bug: Bug) -> list[list[str]]:
-    """Arguments for pytest that together select the whole suite, the likeliest tests first."""
-    folder = next(each for each in Path("tests/node", bug.file).parents if (ROOT / each).is_dir())
-    others = [*(f"--ignore={path}" for path in (folder, *SOURCE_TESTS)), "-m", "not exploration"]
-    return [SEED_TESTS[:2], [str(folder)], SEED_TESTS[2:], others]
+def failing_tests(bugs: list[Bug], clone: Path) -> Iterator[tuple[Bug, str | None]]:
+    """Each mutant gets the seeds and the tests of its folder. Those that survive share one run of the other tests.
+
+    Each then gets the tests that failed there, alone. So a mutant that hides another can only lower the count.
+    """
+    survivors = []
+    for bug in bugs:
+        folder = next(each for each in Path("tests/node", bug.file).parents if (ROOT / each).is_dir())
+        if test := first_failure(bug, clone, SEED_TESTS[:2], [str(folder)], SEED_TESTS[2:]):
+            yield bug, test
+        else:
+            survivors.append(bug)
+    yield from failing_other_tests(survivors, clone)
 
 
-def first_failure(clone: Path, *arguments: str) -> str | None:
-    argv = [sys.executable, "-m", "pytest", "-n0", "-qqx", "--tb=no", "--fast", "--ram-disk", *arguments]
+def failing_other_tests(bugs: list[Bug], clone: Path) -> Iterator[tuple[Bug, str | None]]:
+    if not bugs:
+        return
+    with ExitStack() as stack:
+        for bug in bugs:
+            stack.enter_context(applied(bug, clone))
+        tests = failures(clone, *(f"--ignore={path}" for path in SOURCE_TESTS), "-m", "not exploration")
+    for bug in bugs:
+        yield bug, first_failure(bug, clone, tests) if tests else None
+
+
+def first_failure(bug: Bug, clone: Path, *selections: list[str]) -> str | None:
+    with applied(bug, clone):
+        return next((test for selection in selections for test in failures(clone, "-x", *selection)), None)
+
+
+def failures(clone: Path, *arguments: str) -> list[str]:
+    argv = [sys.executable, "-m", "pytest", "-n0", "-qq", "--tb=no", "--fast", "--ram-disk", *arguments]
     run = subprocess.run(
         argv, env=environment_of(clone), cwd=clone, capture_output=True, text=True, check=False
     )
-    if run.returncode in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):
-        return None
-    if failed := FAILED_TEST.search(run.stdout):
-        return failed[1]
-    raise SystemExit(f"pytest ended with status {run.returncode}:\n{run.stdout[-2000:]}{run.stderr[-2000:]}")
+    tests = FAILED_TEST.findall(run.stdout)
+    if not tests and run.returncode not in (pytest.ExitCode.OK, pytest.ExitCode.NO_TESTS_COLLECTED):
+        raise SystemExit(
+            f"pytest ended with status {run.returncode}:\n{run.stdout[-2000:]}{run.stderr[-2000:]}"
+        )
+    return tests
 
 
 @cache
 def passes(clone: Path, test: str) -> bool:
-    return first_failure(clone, test) is None
+    return not failures(clone, test)
 
 
 if __name__ == "__main__":
