@@ -38,8 +38,8 @@ class World:
         self.complaints: list[str] = []  # what must not happen in any run
         self.before: Callable[[], str] = str  # what had happened before a violation, in words
         self._lives: dict[str, int] = {}
-        # unfinished tasks of dead processes: the garbage collector would run their clean-ups at any moment
-        self._abandoned: list[Collection[asyncio.Task[Any]]] = []
+        # of every process, also a dead or stopped one: the garbage collector would end them at any moment
+        self._unfinished_tasks: list[Collection[asyncio.Task[Any]]] = []
         loop.set_exception_handler(self._unhandled)
 
     def now(self) -> float:
@@ -54,6 +54,7 @@ class World:
         life = self._lives[name] = self._lives.get(name, 0) + 1
         self.trace.note(name, name, "start")
         process = WorldProcess(self.loop, self.network, name, life, self._ended(on_end))
+        self._unfinished_tasks.append(process.tasks)
         return WorldRuntime(self.loop, self.network, self.trace, process, str(self.seed))
 
     def reader(self) -> WorldRuntime:
@@ -64,7 +65,6 @@ class World:
     def _ended(self, on_end: Callable[[WorldProcess], None] | None) -> Callable[[WorldProcess], None]:
         def ended(process: WorldProcess) -> None:
             self.trace.note(process.name, process.name, "end")
-            self._abandoned.append(process.tasks)
             failure = process.failure
             if not (failure is None or isinstance(failure, DiskError) or process.may_end_with(failure)):
                 self.report_violation(f"{process.name}: {failure!r}")

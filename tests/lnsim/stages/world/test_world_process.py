@@ -58,3 +58,18 @@ def test_the_garbage_collector_runs_no_code_of_a_killed_process():
         return list(ran)
 
     assert run(story()) == []
+
+
+def test_the_garbage_collector_ends_no_task_of_a_process_that_was_replaced_without_a_kill():
+    """A node that is stopped leaves its waiting calls to the exit of its process."""
+
+    async def story():
+        world = World(1)
+        for _ in range(2):
+            world.process("backend").spawn(asyncio.Event().wait(), "call")
+            await elapse(1)
+        gc.collect()
+        world.close()
+        return list(world.complaints)
+
+    assert run(story()) == []
