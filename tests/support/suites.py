@@ -37,6 +37,7 @@ FAST_TESTS = (
 # Of these folders and files, the tests without a slow marker, PostgreSQL or Bitcoin Core.
 FAST_PATHS = (
     "tests/lnsim/opponent/",
+    "tests/node/backend/books/test_history.py",
     "tests/node/backend/chain/feebump/test_hostile_mempool.py",
     "tests/node/backend/channels/",
     "tests/node/backend/graph/",
@@ -44,6 +45,7 @@ FAST_PATHS = (
     "tests/node/backend/payments/",
     "tests/node/backend/peers/",
     "tests/node/backend/relay/",
+    "tests/node/backend/store/test_lease_deadline.py",
     "tests/node/frontend/",
     "tests/test_tidy.py",
 )

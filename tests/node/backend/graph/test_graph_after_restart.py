@@ -1,6 +1,7 @@
 """The stored graph is available to pathfinding from the first payment after a restart."""
 
 from backend_bench import Bench
+from strangers import Strangers, offer
 
 from lnsim.scenario.graph_generator import TIMESTAMP, generate, message_of, node_secret
 from node.backend.store.tables import GOSSIP_IN_ORDER
@@ -67,4 +68,21 @@ async def test_a_node_announcement_is_deleted_with_the_last_channel_of_its_node(
         await bench.settle()
         stored = {row.key for row in GOSSIP_IN_ORDER.read(backend.store) if len(row.key) == 33}
         assert stored == backend.graph.nodes.keys()
+    await bench.drop()
+
+
+async def test_the_close_of_a_stored_channel_is_noticed_after_a_restart(chain, tmp_path):
+    bench, strangers = await Bench(tmp_path / "node", chain).start(), Strangers()
+    await strangers.fund(chain)
+    chain.mine(6)
+    await bench.until(lambda: bench.backend.chain.height == chain.chain.height)
+    await offer(bench, await strangers.announcement(chain, chain.chain.height - 5))
+    await bench.settle()
+    await bench.drop()
+    await bench.start()
+    assert (len(bench.backend.graph.channels), len(bench.backend.graph.spent)) == (1, 0)
+
+    await chain.client("").send_raw_transaction(strangers.close(1_000_000))
+    chain.mine(1)
+    await bench.until(lambda: bench.backend.graph.spent)
     await bench.drop()

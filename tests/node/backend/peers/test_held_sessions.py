@@ -84,6 +84,7 @@ async def test_a_peer_that_came_in_elsewhere_meanwhile_has_left_the_older_one(be
     number = await bench.connect(held.peer, other)
     await bench.settle()
     assert held.channel.link is PeerConnectivity.ONLINE
+    assert not bench.backend.switchboard.is_held(held.peer.node_id), "its timeout would end the new session"
     frontend = await present(held)
     assert [each.cause for each in frontend.heard(lm.CloseSession)] == ["not held"]
     assert bench.backend.switchboard.session_of(held.peer.node_id).name == f"f2/{number}"
