@@ -21,6 +21,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 peers="$root/.peers"
 missing=""
+PATH="$PATH:/usr/sbin" # as the tests do: a user's PATH lacks it
 
 lacks() {
     echo "peers: $1" >&2
