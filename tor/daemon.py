@@ -18,7 +18,8 @@ POLL_S = 0.03
 START_S = 40.0
 END_S = 5.0
 
-# The torrc lines of every process in the network.
+# The torrc lines of every process in the network. On loopback, tor would learn a circuit build timeout of under
+# 100 ms. A busy service then gives up rendezvous circuits, and their clients wait for a minute or more.
 BASE = """
 TestingTorNetwork 1
 RunAsDaemon 0
@@ -26,6 +27,7 @@ ShutdownWaitLength 0
 UseDefaultFallbackDirs 0
 OutboundBindAddress 127.0.0.1
 PathsNeededToBuildCircuits 0.67
+LearnCircuitBuildTimeout 0
 CookieAuthentication 1
 """
 

@@ -11,8 +11,7 @@ from onion import Lntor, published, until
 from onion_cluster import PATIENCE_S, Forwarder, OnionCluster, paying, pyln, pyln_transport, require_pyln
 
 from lnsim.metrics.recorder import MetricsRecorder
-from lnsim.peers.swarm.dialler import ONION_TIMEOUT_S
-from lnsim.peers.swarm.swarm import ONION_PATIENCE_S, LocalSwarm, SwarmConfig
+from lnsim.peers.swarm.swarm import LocalSwarm, SwarmConfig
 from node.backend.store.identity import CHAIN_HASHES
 from node.runtime.runtime import SystemRuntime
 from node.wire.bolt2 import OpenChannel, UpdateAddHtlc, UpdateFulfillHtlc
@@ -134,10 +133,7 @@ async def test_another_library_comes_in_while_a_frontend_is_dead(cluster, lntor,
     print(f"{victim} killed: pyln is in, with its pings, after {took_s:.1f} s")
 
 
-async def test_two_hundred_peers_at_once(cluster, lntor, entrance, monkeypatch):
-    # Behind the forwarder, the swarm cannot see that it dials through Tor.
-    monkeypatch.setattr("lnsim.peers.swarm.dialler.DIAL_TIMEOUT_S", ONION_TIMEOUT_S)
-    monkeypatch.setattr("lnsim.peers.swarm.swarm.PATIENCE_S", ONION_PATIENCE_S)
+async def test_two_hundred_peers_at_once(cluster, lntor, entrance):
     children = [cluster.supervisor.children[name] for name in cluster.frontends]
     await until(lambda: all(child.is_up for child in children), PATIENCE_S, "all frontends run")
     await until(lambda: all(each["up"] for each in lntor.status()["targets"]), PATIENCE_S, "and are targets")

@@ -85,3 +85,9 @@ def test_a_tor_joins_and_its_restart_keeps_its_place(network):
     joined.start()
     joined.wait_bootstrapped(100, 60)
     joined.stop()
+
+
+def test_no_tor_learns_a_circuit_build_timeout_from_loopback(network):
+    for daemon in (network.service, network.client):
+        with daemon.control() as control:
+            assert control.get_conf("LearnCircuitBuildTimeout") == [("LearnCircuitBuildTimeout", "0")]
