@@ -16,7 +16,7 @@ import psutil
 from msgspec import Struct
 
 from lnsim import imports
-from node.runtime.portable import die_with, watch_child
+from node.runtime.portable import watch_child, with_parent_death_signal
 
 READY_TIMEOUT_S = 60.0  # a cold start of everything on a loaded machine
 STOP_GRACE_S = 5.0  # from SIGTERM to SIGKILL
@@ -115,18 +115,17 @@ class ChildProcess:
         return self.ready
 
     async def _spawn(self) -> asyncio.subprocess.Process:
-        parent = os.getpid()
+        environment = {**child_environment(), **self.environment}
         user: dict[str, Any] = {} if self.user is None else {"user": self.user}  # uvloop has no such option
         with self._log.open("ab") as log:
             process = await asyncio.create_subprocess_exec(
-                *self._argv,
+                *with_parent_death_signal(self._argv, environment.get("PATH")),
                 stdin=asyncio.subprocess.PIPE if self.speaks else asyncio.subprocess.DEVNULL,
                 stdout=asyncio.subprocess.PIPE if self.speaks else log,
                 stderr=log,
                 limit=MAX_LINE_BYTES,
-                env={**child_environment(), **self.environment},
+                env=environment,
                 start_new_session=True,  # Ctrl-C is for us: we stop them in order
-                preexec_fn=lambda: die_with(parent),
                 **user,
             )
         watch_child(process.pid)

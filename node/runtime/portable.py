@@ -2,13 +2,17 @@
 
 import contextlib
 import ctypes
+import errno
 import fcntl
+import functools
 import os
+import shutil
 import signal
 import socket
 import struct
 import subprocess
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 CREDENTIALS = struct.Struct("3i")  # pid, uid, gid: unix(7), SO_PEERCRED
@@ -16,6 +20,8 @@ LOCKS = Path("/proc/locks")
 PR_SET_PDEATHSIG = 1  # <linux/prctl.h>
 # In the background: while the child lives, kill it once the parent is gone.
 WATCHDOG = '(while kill -0 "$2"; do kill -0 "$1" || { kill -9 "$2"; exit; }; sleep 1; done) &'
+# No signal comes if the parent ended before the signal was set.
+EXEC_UNLESS_ORPHANED = '[ "$PPID" = "$1" ] && shift && exec "$@"'
 
 
 def sync(handle: int) -> None:
@@ -66,6 +72,28 @@ def _has_prctl() -> bool:
     return sys.platform == "linux" and hasattr(ctypes.CDLL(None), "prctl")
 
 
+@functools.cache
+def _setpriv() -> tuple[str, ...]:
+    """The command that sets a parent-death signal; empty if there is none. BusyBox's lacks the option."""
+    if not _has_prctl() or (program := shutil.which("setpriv")) is None:
+        return ()
+    prefix = (program, "--pdeathsig", "KILL")
+    trial = subprocess.run([*prefix, "/bin/sh", "-c", ":"], capture_output=True, check=False)  # noqa: S603 - constants
+    return () if trial.returncode else prefix
+
+
+def with_parent_death_signal(argv: Sequence[str], search_path: str | None) -> list[str]:
+    """The command, wrapped so that the kernel kills it when we end. Also call `watch_child`.
+
+    A `preexec_fn` would run the fork handlers of all loaded libraries, and gRPC's can abort the child.
+    """
+    if shutil.which(argv[0], path=search_path) is None:
+        raise FileNotFoundError(errno.ENOENT, "No such executable", argv[0])
+    if not (prefix := _setpriv()):
+        return list(argv)
+    return [*prefix, "/bin/sh", "-c", EXEC_UNLESS_ORPHANED, "sh", str(os.getpid()), *argv]
+
+
 def die_with(parent: int) -> None:
     """In a new child: the kernel kills it when its parent ends. The parent also calls `watch_child`."""
     if _has_prctl():
@@ -75,8 +103,8 @@ def die_with(parent: int) -> None:
 
 
 def watch_child(pid: int) -> None:
-    """In the parent: without `prctl`, a shell kills the child within a second of our end, however we end."""
-    if not _has_prctl():
+    """In the parent: without `setpriv`, a shell kills the child within a second of our end, however we end."""
+    if not _setpriv():
         subprocess.run(  # noqa: S603 - a constant script and two numbers
             ["/bin/sh", "-c", WATCHDOG, "sh", str(os.getpid()), str(pid)],
             stdin=subprocess.DEVNULL,
