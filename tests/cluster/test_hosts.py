@@ -64,6 +64,7 @@ def test_ctrl_c_leaves_no_namespace_and_no_process():
     with opened.stdout:
         said = [opened.stdout.readline(), opened.stdout.readline()]
         if opened.poll() is not None or "lnlan" not in said[1]:
+            opened.wait(20)
             give_up("".join(said))
         namespace = said[1].split()[-2]
         argv = ["ip", "netns", "exec", namespace, "sh", "-c", "echo there; exec sleep 60"]
