@@ -23,6 +23,7 @@ def test_paying(lnsim_cluster):
     assert [each.description for each in shop.invoices()] == ["mine"]
 """
 SCENARIO = """
+seed: 1
 duration_s: 2
 topology: {peers: {shops: {count: 2, channels: {}}}}
 workloads: [{run: payments, payers: [shops], payees: [shops], rate_per_s: 3}]
