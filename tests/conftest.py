@@ -21,6 +21,9 @@ pytest.register_assert_rewrite(
 
 # What runs in the background (nohup, some CI runners) ignores SIGINT, and so does all that it starts: Ctrl-C tests need it.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+# Likewise SIGHUP, for the test of a closed terminal. Children do not inherit a handler, and this run still survives it.
+if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+    signal.signal(signal.SIGHUP, lambda *_: None)
 
 # How long one example takes says more about the machine than about the code; pytest's own timeout ends what hangs.
 # Every run draws the same examples, but for the long searches, which set HYPOTHESIS_PROFILE=search.
