@@ -15,7 +15,8 @@ AFTER_TEST ?=
 REST := $(if $(AFTER_TEST),-- --without-fast)
 REPORTS := .tox/reports
 QUIET := export PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -qq"
-SIDE_BY_SIDE := $(BIN)/tox run-parallel --parallel all --parallel-no-spinner -e
+# The commands run from .venv, so tox's own virtualenvs need no pip.
+SIDE_BY_SIDE := VIRTUALENV_NO_SEED=1 $(BIN)/tox run-parallel --no-list-dependencies --parallel all --parallel-no-spinner -e
 
 .PHONY: venv demo check test test-all test-long test-repeat peers dist upgrade clean
 

@@ -56,6 +56,12 @@ def pytest_addoption(parser):
     parser.addoption("--fast", action="store_true", help="only the tests of `make test`")
     parser.addoption("--without-fast", action="store_true", help="all but the tests of `make test`")
     parser.addoption(
+        "--files-marked",
+        action="append",
+        choices=sorted(suites.SLOW_MARKERS),
+        help="import only the test files that use this marker; may be repeated",
+    )
+    parser.addoption(
         "--ram-disk", action="store_true", help="keep temporary files in /dev/shm, if it has room"
     )
 
@@ -77,12 +83,16 @@ def pytest_ignore_collect(collection_path, config):
             return True
         if config.getoption("fast") and not suites.is_fast_file(collection_path):
             return True
+        markers = config.getoption("files_marked")
+        if markers and suites.markers_in(collection_path).isdisjoint(markers):
+            return True
     return None
 
 
 @pytest.hookimpl(tryfirst=True)  # so that `-m property` sees the marker
 def pytest_collection_modifyitems(config, items):
     for item in items:
+        suites.check_markers(item)
         if is_hypothesis_test(item.obj):
             item.add_marker("property")
     for option, keeps in (

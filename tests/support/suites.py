@@ -8,6 +8,8 @@ import re
 from functools import cache
 from pathlib import Path
 
+import pytest
+
 SUPPORT = Path(__file__).parent
 TESTS = SUPPORT.parent
 SLOW_MODULES = (
@@ -20,6 +22,7 @@ SLOW_MODULES = (
     "subprocess",
 )
 IMPORT = re.compile(r"^\s*(?:from|import) ([\w.]+)", re.MULTILINE)
+MARKER = re.compile(r"\bpytest\.mark\.(\w+)")
 # Tests with these markers need root, other software or minutes.
 SLOW_MARKERS = frozenset(
     ("cluster", "e2e", "exploration", "interop", "neighbours", "scenarios", "systemd", "tools", "tor")
@@ -65,6 +68,21 @@ def is_fast_file(path: Path) -> bool:
     name = path.relative_to(TESTS.parent).as_posix()
     is_listed = name.startswith(FAST_PATHS) or any(test.startswith(f"{name}::") for test in FAST_TESTS)
     return is_listed or is_quick_file(path)
+
+
+@cache
+def markers_in(path: Path) -> frozenset[str]:
+    """Read from the text, since importing every test file costs each worker ten seconds."""
+    return frozenset(MARKER.findall(path.read_text()))
+
+
+def check_markers(item) -> None:
+    """A slow marker that comes from another file would drop the test from every suite."""
+    for mark in item.iter_markers():
+        if mark.name in SLOW_MARKERS and mark.name not in markers_in(item.path):
+            raise pytest.UsageError(
+                f"{item.nodeid}: write `pytest.mark.{mark.name}` in this file, or --files-marked misses it"
+            )
 
 
 def _needs_only_python(item) -> bool:
