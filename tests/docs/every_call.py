@@ -169,11 +169,7 @@ async def tower_responses() -> dict[str, object]:
 
 async def lsp_responses(road: Road) -> dict[str, object]:
     """From a wallet and its LSP."""
-    world = World(
-        road.bench.directory.with_name("lsp"),
-        road.bench.chain,
-        settings={"B": {"lsp": LspConfig(lsps2=True)}},
-    )
+    world = World(road.bench.directory.with_name("lsp"), settings={"B": {"lsp": LspConfig(lsps2=True)}})
     await world["B"].start()
     lsp = world["B"].backend
     world.settings["C"] = {"channels": ChannelConfig(zero_conf_peers=(lsp.node_id.hex(),))}
@@ -184,8 +180,8 @@ async def lsp_responses(road: Road) -> dict[str, object]:
     wallet = world["C"].backend.commands
     made = await wallet.lsp_invoice(node_id=lsp.node_id.hex(), amount_msat=50_000_000, max_fee_msat=2_000_000)
     found = {"lsp_invoice": made, "lsp_orders": await lsp.commands.lsp_orders()}
-    for node in world.nodes.values():
-        node.kill()
+    await world.stop()
+    world.chain.close()
     return found
 
 
@@ -205,7 +201,7 @@ async def responses(road: Road) -> dict[str, object]:
     found = (
         await member_responses(road)
         | await upkeep_responses(road)
-        | await lsp_responses(road)
+        | await asyncio.to_thread(lambda: run(lsp_responses(road)))
         | await settings_responses(road)
         | await asyncio.to_thread(offer_responses)
         | await asyncio.to_thread(splice_responses)

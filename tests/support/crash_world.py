@@ -24,6 +24,7 @@ from node.runtime.runtime import SystemRuntime
 NOW_S = 1_700_000_000.0
 NEVER_S = 3_600.0
 QUIET_TURNS = 20  # of the loop in which nothing happens
+IDLE_TURN_S = 0.000_1  # of virtual time, so that short timers fire
 MAX_TURNS = 20_000
 SLOWEST_TURNS = 4  # that a message or a sync takes
 NAMES = "ABC"
@@ -85,6 +86,13 @@ class LocalRuntime(SystemRuntime):
     def __init__(self, seed, on_failure):
         super().__init__(on_failure)
         self.random = random.Random(seed)
+        self._has_ended = False
+
+    def spawn(self, work, name):
+        task = super().spawn(work, name)
+        if self._has_ended:  # by a callback that was queued before the process ended
+            task.cancel()
+        return task
 
     def now(self):
         return NOW_S
@@ -108,6 +116,7 @@ class LocalRuntime(SystemRuntime):
         return [task.get_name() for task in self._tasks]
 
     def cancel_all(self):
+        self._has_ended = True
         for task in self._tasks - {asyncio.current_task()}:
             task.cancel()
 
@@ -320,9 +329,9 @@ class World:
 
     async def quiet(self):
         """Until nothing moves any more."""
-        still = 0
+        loop, still = asyncio.get_running_loop(), 0
         for _ in range(MAX_TURNS):
-            await asyncio.sleep(0)
+            await asyncio.sleep(0 if loop.has_ready_callbacks else IDLE_TURN_S)
             busy = self.in_flight or any(node.is_busy for node in self.nodes.values())
             still = 0 if busy else still + 1
             if still == QUIET_TURNS:

@@ -4,7 +4,6 @@ Every transaction that a node makes while payments run is a place to die: before
 said, and with one or two of its outputs out.
 """
 
-import asyncio
 import contextlib
 
 import pytest
@@ -19,6 +18,7 @@ from crash_points import (
 from crash_world import OPEN_TASK, Fuse, World, copy
 from wallets import ON_BUILTIN
 
+from lnsim.stages.world import loop
 from node.errors import Refused
 
 pytestmark = pytest.mark.exploration
@@ -27,7 +27,7 @@ pytestmark = pytest.mark.exploration
 @pytest.fixture(scope="module")
 def template(tmp_path_factory):
     directory = tmp_path_factory.mktemp("template")
-    chain, orders, last = asyncio.run(build(directory))
+    chain, orders, last = loop.run(build(directory))
     yield directory, chain, orders, last
     chain.close()
 

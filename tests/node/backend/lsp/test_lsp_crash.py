@@ -1,12 +1,11 @@
 """B sells C a channel, which A pays for, and B or C is killed at any store or send boundary."""
 
-import asyncio
-
 import pytest
 from crash_points import BLOCKS, at_every_commit, open_channel
 from crash_world import PAY_TASK, World, copy
 from wallets import rpc
 
+from lnsim.stages.world import loop
 from node.config.lsp import LspConfig
 from node.config.model import ChannelConfig
 from node.payment.lsps.rpc import Json
@@ -39,7 +38,7 @@ async def build(directory):
 @pytest.fixture
 def template(tmp_path_factory):
     directory = tmp_path_factory.mktemp("template")
-    chain, settings = asyncio.run(build(directory))
+    chain, settings = loop.run(build(directory))
     yield directory, chain, settings
     chain.close()
 

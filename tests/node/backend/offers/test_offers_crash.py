@@ -1,12 +1,12 @@
 """The payer or the payee of an offer or a refund is killed at each commit."""
 
-import asyncio
 from contextlib import suppress
 
 import pytest
 from crash_points import BLOCKS, at_every_commit, open_channel
 from crash_world import PAY_TASK, World, copy
 
+from lnsim.stages.world import loop
 from node.errors import Refused
 
 pytestmark = pytest.mark.exploration
@@ -32,7 +32,7 @@ async def build(directory):
 @pytest.fixture(scope="module")
 def template(tmp_path_factory):
     directory = tmp_path_factory.mktemp("template")
-    chain, texts = asyncio.run(build(directory))
+    chain, texts = loop.run(build(directory))
     yield directory, chain, texts
     chain.close()
 

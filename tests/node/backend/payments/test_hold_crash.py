@@ -1,12 +1,11 @@
 """Payments over a hop to a payee who holds them, and whoever takes part is killed at any store or send boundary."""
 
-import asyncio
-
 import pytest
 from crash_payments import Order, check_payments, start_paying
 from crash_points import BLOCKS, at_every_commit, open_channel
 from crash_world import Fuse, World, copy
 
+from lnsim.stages.world import loop
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Refused
 
@@ -40,7 +39,7 @@ async def build(directory):
 @pytest.fixture(scope="module")
 def template(tmp_path_factory):
     directory = tmp_path_factory.mktemp("template")
-    chain, orders = asyncio.run(build(directory))
+    chain, orders = loop.run(build(directory))
     yield directory, chain, orders
     chain.close()
 

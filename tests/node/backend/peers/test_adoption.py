@@ -11,6 +11,7 @@ from crash_world import Fuse
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from lnsim.stages.world import loop
 from node.backend.peers.checkpoints import SessionCheckpoint, refusal
 from node.channel.model import PeerConnectivity
 from node.link.messages import HeldSession
@@ -24,7 +25,7 @@ MAX_TURNS = 300  # of the loop, between two things that happen in a story
 @pytest.fixture(scope="module")
 def template(tmp_path_factory):
     directory = tmp_path_factory.mktemp("template")
-    chain, orders, _ = asyncio.run(build(directory))
+    chain, orders, _ = loop.run(build(directory))
     yield directory, chain, orders
     chain.close()
 
@@ -161,7 +162,7 @@ def test_whatever_happens_in_whatever_order_nothing_is_lost(template, tmp_path_f
         await world.recover()
         await finish(world, orders, before)
 
-    asyncio.run(story())
+    loop.run(story())
 
 
 # the rule

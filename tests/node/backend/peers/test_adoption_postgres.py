@@ -9,6 +9,7 @@ from crash_payments import check_payments, start_paying
 from crash_points import POSITIONS, build
 from crash_world import Fragile, Fuse, on_sqlite
 
+from lnsim.stages.world import loop
 from node.backend.store.lease import LeaderLease
 from node.backend.store.postgres_store import PostgresStore, prepare
 
@@ -38,7 +39,7 @@ def opener(url):
 @pytest.fixture(scope="module")
 def template(postgres, tmp_path_factory):
     directory, url = tmp_path_factory.mktemp("template"), postgres.database()
-    chain, orders, _ = asyncio.run(build(directory, opened=opener(url)))
+    chain, orders, _ = loop.run(build(directory, opened=opener(url)))
     yield (directory, chain, orders), url.split("/")[3].partition("?")[0]
     chain.close()
 

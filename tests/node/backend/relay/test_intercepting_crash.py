@@ -1,11 +1,10 @@
 """A gateway sells the preimages of forwards, and whoever takes part is killed at any store or send boundary."""
 
-import asyncio
-
 import pytest
 from crash_points import BLOCKS, at_every_commit, open_channel
 from crash_world import NOW_S, PAY_TASK, World, copy
 
+from lnsim.stages.world import loop
 from node.backend.payments.receiving import INVOICE_FEATURES
 from node.channel.deadlines import MIN_FINAL_BLOCKS
 from node.crypto.hashes import sha256
@@ -32,7 +31,7 @@ async def build(directory):
 @pytest.fixture(scope="module")
 def template(tmp_path_factory):
     directory = tmp_path_factory.mktemp("template")
-    chain = asyncio.run(build(directory))
+    chain = loop.run(build(directory))
     yield directory, chain
     chain.close()
 
