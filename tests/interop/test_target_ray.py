@@ -69,6 +69,7 @@ def _cluster(directory, log, stderr):
         for process in psutil.process_iter():
             if _is_of(process, cluster.pid):
                 process.send_signal(signal.SIGKILL)
+        cluster.stdin.close()
         cluster.stdout.close()
         cluster.wait()
         shutil.rmtree(directory, ignore_errors=True)

@@ -117,7 +117,6 @@ async def test_a_run_is_limited_and_delayed_and_ctrl_c_removes_its_cgroups(tmp_p
         *("run", str(path), "--report", str(tmp_path / "report")),
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.STDOUT,
-        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
     )
     try:
         async for line in run.stdout:  # a round trip on the link takes two delays
