@@ -1,21 +1,34 @@
 // The chain as the LDK peer needs it: bitcoind's JSON-RPC, blocks in order, and a wallet that funds.
 
+import http from "node:http";
+import https from "node:https";
+import { json } from "node:stream/consumers";
+
+const RPC_TIMEOUT_MS = 300_000;
+const IDLE_MS = 2_000; // less than any server's, or a request could meet a connection that is just being closed
+
 export const hex = (bytes) => Buffer.from(bytes).toString("hex");
 export const unhex = (text) => new Uint8Array(Buffer.from(text, "hex"));
 
 export class Rpc {
   constructor({ url, user, password }) {
     this.url = url;
+    // Not `fetch`, with which an idle node takes 40% more CPU time.
+    this.transport = url.startsWith("https:") ? https : http;
+    this.agent = new this.transport.Agent({ keepAlive: true, timeout: IDLE_MS });
     this.authorization = "Basic " + Buffer.from(`${user}:${password}`).toString("base64");
   }
 
   async call(method, ...params) {
-    const answer = await fetch(this.url, {
-      method: "POST",
-      headers: { authorization: this.authorization, "content-type": "application/json" },
-      body: JSON.stringify({ jsonrpc: "1.0", id: 1, method, params }),
+    const headers = { authorization: this.authorization, "content-type": "application/json" };
+    const answer = await new Promise((resolve, reject) => {
+      const options = { method: "POST", headers, agent: this.agent, timeout: RPC_TIMEOUT_MS };
+      const request = this.transport.request(this.url, options, resolve);
+      request.on("error", reject);
+      request.on("timeout", () => request.destroy(new Error(`${method}: no answer in ${RPC_TIMEOUT_MS} ms`)));
+      request.end(JSON.stringify({ jsonrpc: "1.0", id: 1, method, params }));
     });
-    const { result, error } = await answer.json();
+    const { result, error } = await json(answer);
     if (error) throw new Error(`${method}: ${error.message}`);
     return result;
   }
