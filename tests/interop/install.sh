@@ -15,6 +15,7 @@
 #   onionbalance (PyPI)            -> .peers/onionbalance, its own because nothing of ours needs what it brings
 #   schemathesis and openapi-python-client (PyPI) -> .peers/schemathesis, its own because their versions conflict with ours
 # Run again at will: what is there already stays. `make peers` calls it.
+# With --without-pypi it leaves .venv alone, so that it can run beside `make test`.
 set -eu
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -200,6 +201,11 @@ announce() {
     fi
 }
 
+case "$*" in
+"" | --without-pypi) ;;
+*) echo "peers: unknown argument: $*; the only one is --without-pypi" >&2 && exit 2 ;;
+esac
+
 announce
 install_ldk
 install_electrum
@@ -209,9 +215,11 @@ install_operations
 install_network_tools
 install_chromium
 install_checkers
-install_ray
-install_pyln
-install_onionbalance
-install_openapi_tools
+if [ $# = 0 ]; then
+    install_ray
+    install_pyln
+    install_onionbalance
+    install_openapi_tools
+fi
 [ -z "$missing" ] || { echo "peers: not installed:$missing; their tests will be skipped (and fail in CI)" >&2; exit 1; }
-echo "peers: LDK, Electrum, PostgreSQL, tor, Prometheus, HAProxy, nftables, Chromium, systemd-analyze, Compose, Ray, pyln-proto, onionbalance, OpenAPI tools: installed"
+[ $# != 0 ] || echo "peers: LDK, Electrum, PostgreSQL, tor, Prometheus, HAProxy, nftables, Chromium, systemd-analyze, Compose, Ray, pyln-proto, onionbalance, OpenAPI tools: installed"
