@@ -27,6 +27,7 @@ from node.errors import Misconfigured, Refused
 from node.inputs.console import REFUSED, reporting
 from node.inputs.help_page import HelpGroup
 from node.inputs.settings import documented_defaults
+from node.inputs.startup import collect_less
 from node.runtime import gc_freeze, logs, seed_file
 from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.extras import install_line
@@ -110,7 +111,7 @@ AcceptOlder = Annotated[
 
 def main() -> None:
     """Entry point: a refusal is one line on stderr and exit status 2."""
-    gc_freeze.collect_less()
+    collect_less()
     with reporting("lnnode"):
         try:
             (_app if len(sys.argv) > 1 and sys.argv[1] in SELF_CONTAINED else _whole_app())()

@@ -3,11 +3,14 @@
 import shlex
 import sys
 
+from node.inputs.startup import prepare_process
+
 MISSING_EXTRA = 2
 
 
 def main() -> None:
     """Entry point."""
+    prepare_process()
     try:
         from tor.cli import main as run  # noqa: PLC0415 - the import is what may fail
     except ModuleNotFoundError as error:

@@ -25,11 +25,12 @@ def _main() -> None:
     heard = signal.getsignal(signal.SIGINT) is signal.default_int_handler  # not where it is to be ignored
     if heard:
         signal.signal(signal.SIGINT, _leave_at_once)
+    from node.inputs.startup import prepare_process  # noqa: PLC0415 - Ctrl-C is handled by now
+
+    prepare_process()
     from lnsim.commands.cli import load  # noqa: PLC0415 - the import may fail, and takes its time
     from lnsim.commands.cli import main as run  # noqa: PLC0415 - likewise
-    from node.runtime.gc_freeze import collect_less  # noqa: PLC0415 - likewise
 
-    collect_less()
     app = load()
     if heard:  # a demo listens itself once it has something to clean up
         signal.signal(signal.SIGINT, _leave if _runs_demo() else signal.default_int_handler)

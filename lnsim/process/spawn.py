@@ -15,7 +15,7 @@ from multiprocess import context, popen_spawn_posix, reduction, spawn, util
 from multiprocess.connection import Connection, Pipe, wait
 
 from lnsim.process.process import STOP_GRACE_S
-from node.runtime.gc_freeze import collect_less
+from node.inputs.startup import prepare_process
 from node.runtime.portable import die_with, watch_child
 
 T = TypeVar("T")
@@ -81,7 +81,7 @@ class SpawnedProcess(context.SpawnProcess):  # type: ignore[misc]  # multiproces
             with self._log.open("ab") as log:
                 os.dup2(log.fileno(), sys.stdout.fileno())
                 os.dup2(log.fileno(), sys.stderr.fileno())
-        collect_less()
+        prepare_process()
         main, arguments = reduction.ForkingPickler.loads(self._work)
         main(self._connection, *arguments)
 

@@ -1,1 +1,1 @@
-"""Input parsers and safe terminal and log output, shared by all programs."""
+"""Start-up settings, input parsers and safe terminal and log output, shared by all programs."""

@@ -1,17 +1,8 @@
 """Exempts a process's startup objects from garbage collection, whose full passes stall the event loop."""
 
-import atexit
 import gc
 
-# Allocations between two collections. With Python's 700, a batch of HTLCs is scanned several times before it
-# ends.
-YOUNG_OBJECTS = 10_000
-
-
-def collect_less() -> None:
-    """Call it first in a process. Collections during its imports and at its exit cost a short command a quarter."""
-    gc.set_threshold(YOUNG_OBJECTS)
-    atexit.register(gc.freeze)
+from node.inputs.startup import YOUNG_OBJECTS
 
 
 def freeze_gc() -> None:

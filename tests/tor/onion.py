@@ -169,7 +169,14 @@ class Lntor:
         self.path.write_text(json.dumps(self.config))
 
     def command(self, *words):
-        return [sys.executable, "-c", "from tor.cli import main; main()", *words, "--config", str(self.path)]
+        return [
+            sys.executable,
+            "-c",
+            "from tor.entry import main; main()",
+            *words,
+            "--config",
+            str(self.path),
+        ]
 
     def start(self):
         self.write()
