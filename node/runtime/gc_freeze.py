@@ -3,6 +3,7 @@
 import gc
 
 from node.inputs.startup import YOUNG_OBJECTS
+from node.inputs.startup import collect_less as collect_less  # noqa: PLC0414 - released here
 
 
 def freeze_gc() -> None:
