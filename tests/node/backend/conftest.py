@@ -31,12 +31,11 @@ REAL_TIME_MODULES = frozenset(
 
 
 def pytest_asyncio_loop_factories(item):
-    """Crash tests run on virtual time. So do tests with a `Bench`, unless they need sockets, threads or the real clock."""
+    """Tests with a `Bench` or `crash_world` run on virtual time, unless they need sockets, threads or the real clock."""
     modules = imported_by(item.path)
-    if "crash_world" in modules:
-        return {"virtual": VirtualLoop}
     has_bench = "backend_bench" in modules or not BENCH_FIXTURES.isdisjoint(item.fixturenames)
-    if has_bench and REAL_TIME_MODULES.isdisjoint(modules) and not item.get_closest_marker("real_time"):
+    is_simulated = "crash_world" in modules or (has_bench and REAL_TIME_MODULES.isdisjoint(modules))
+    if is_simulated and not item.get_closest_marker("real_time"):
         return {"virtual": VirtualLoop}
     return {"real": asyncio.new_event_loop}
 
