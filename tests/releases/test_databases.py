@@ -16,7 +16,7 @@ ON_POSTGRES = [(release, name) for release, name in NODES if f"{name}/{POSTGRES}
 
 
 def test_release_databases_exist():
-    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0"} <= set(RELEASES)
+    assert {"0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0"} <= set(RELEASES)
 
 
 def check(store, found, name):

@@ -322,6 +322,8 @@ MIGRATIONS: dict[int, tuple[Step, ...]] = {
             "PRIMARY KEY (key_index, hour)) WITHOUT ROWID"
         ),
     ),
+    9: (  # release 0.5.0
+    ),
 }
 
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from node.backend.store.tables import META_OF_KEY, META_WITH_PREFIX, Parameters, only
 from node.errors import ErrorCode, Refused
 
-SCHEMA_VERSION = 9
+SCHEMA_VERSION = 10
 COPY = "copy"  # this database was made by `backup`
 
 # Types by SQLite's names; `postgres_store` has its own for them.
