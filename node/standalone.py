@@ -14,6 +14,7 @@ from node.backend.chain.bitcoind.rpc import BitcoindRpc
 from node.backend.chain.bitcoind.source import Server
 from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.start_checks import start_check
+from node.backend.store import leadership
 from node.backend.store.damage import loading
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.backend.store.store import Store
@@ -24,7 +25,6 @@ from node.membership.host_checks import StartCheck
 from node.membership.standby import OnWaiting
 from node.membership.start_problem import StartProblem
 from node.runtime.diagnosis.host import HostMonitor
-from node.runtime.extras import pip_install
 from node.runtime.http.client import HttpClient
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
@@ -101,10 +101,6 @@ async def lead(
         if standby:
             raise Refused("--standby: two backends share a PostgreSQL database; set `database`")
         return opened(config)
-    try:
-        from node.backend.store import leadership
-    except ImportError as error:
-        raise Refused(f"database: {error}; run: {pip_install('postgres')}") from error
     config.directory.mkdir(parents=True, exist_ok=True)
     return await leadership.lead(
         config,

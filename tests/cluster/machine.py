@@ -21,6 +21,7 @@ IMPORTED = (
         "node.standalone",
         "node.runtime.http.admin",
         "node.backend.store.leadership",
+        "node.backend.store.postgres_store",
         "node.backend.api.api",  # its path in 0.3.0, whose wheel is installed too
     ),
     *(

@@ -24,6 +24,7 @@ from lnsim.stages.world.service import START_TIMEOUT_S, WorldProgram, WorldServi
 from lnsim.stages.world.world import World
 from node.backend.backend import Backend
 from node.backend.graph.graph_service import CHUNK_BYTES
+from node.backend.store import leadership
 from node.backend.store.identity import SEED_SIZE
 from node.backend.store.sqlite_store import DATABASE
 from node.backend.store.store import Store, StoreUnavailable
@@ -172,7 +173,7 @@ class WorldCluster:
             passed = self._world.random(f"doom {runtime.process.life}").randrange(FIRST_COMMITS)
             runtime.kill_at(KillPoint.AFTER_COMMIT, passed)
         if self._database is not None:
-            return _StandbyProgram(runtime, self._database, self._config.lease_s, self._take_over)
+            return _StandbyProgram(runtime, self._database, self._own_config(runtime), self._take_over)
         store = self._store = self._world.store(runtime.process, self._config.directory / DATABASE)
         if not self._leaderships:
             self._ground.plant(store)
@@ -190,8 +191,17 @@ class WorldCluster:
         self._world.network.taps[_link(process.name), 0] = partial(
             FencedLinkTap, self.neighbour, store, self._world.report_violation
         )
-        own = replace(self._config, data_dir=str(self._config.directory / process.name), database=SHARED)
-        return self._lead(runtime, store, own)
+        return self._lead(runtime, store, self._own_config(runtime))
+
+    def _own_config(self, runtime: WorldRuntime) -> BackendConfig:
+        """Of one backend of a pair."""
+        name = runtime.process.name
+        return replace(
+            self._config,
+            data_dir=str(self._config.directory / name),
+            database=SHARED,
+            link=f"unix:{_link(name)}",
+        )
 
     def _lead(self, runtime: WorldRuntime, store: Store, config: BackendConfig) -> WorldProgram:
         # Each epoch raises the base fee a little, so that every restart causes a channel_update that peers
@@ -277,11 +287,13 @@ class _StandbyProgram:
         self,
         runtime: WorldRuntime,
         database: SharedDatabase,
-        lease_s: float,
+        config: BackendConfig,
         make: Callable[[WorldRuntime, LeasedStore], WorldProgram],
     ) -> None:
         self._runtime = runtime
-        self._lease = partial(database.lead, runtime, lease_s)
+        self._elect = partial(
+            leadership.lead, config, runtime, standby=True, database=database.of(runtime, config.lease_s)
+        )
         self._make = make
         self._backend: WorldProgram | None = None
         self._waiting: asyncio.Task[None] | None = None
@@ -297,7 +309,9 @@ class _StandbyProgram:
 
     async def _lead(self) -> None:
         try:
-            self._backend = self._make(self._runtime, await self._lease())
+            store = await self._elect()
+            assert isinstance(store, LeasedStore)
+            self._backend = self._make(self._runtime, store)
             await self._backend.start()
         except StoreUnavailable:  # a real backend exits too, and is restarted
             self._runtime.process.kill()

@@ -2,11 +2,12 @@
 
 `WorldStore` is the store of a backend without a standby. With a standby, both backends share one in a
 `SharedDatabase`, each through a `LeasedStore`. The lease row and the check in each transaction are modelled
-on `node.backend.store.lease`. The node's own code decides for how long a backend may act as the leader.
+on `node.backend.store.lease`. The election and the renewals are the node's own code.
 """
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -15,11 +16,13 @@ import msgspec
 from lnsim.stages.outage import DatabaseOutage
 from lnsim.stages.world.runtime import WorldRuntime
 from lnsim.stages.world.trace import WorldTrace
-from node.backend.store.lease_deadline import RENEW_SHARE, RETRY_SHARE, LeaseTimer, taken_over
+from node.backend.store.lease_deadline import taken_over
+from node.backend.store.lease_holder import LANE, DatabaseFailure, Lease, LeaseDatabase, LeaseRow
 from node.backend.store.sqlite_store import SqliteStore
-from node.backend.store.store import CommitPosition, Statements, Store, StoreUnavailable
-from node.backend.store.tables import Parameters
+from node.backend.store.store import COPY, CommitPosition, Statements, Store, StoreUnavailable
+from node.backend.store.tables import META, Parameters
 from node.config.stored import RECORD, REPORT_PREFIX
+from node.runtime.runtime import Runtime
 
 # The SQLite stores: the real one, on a file without fsync. A kill closes it.
 
@@ -60,10 +63,6 @@ def _names_hosts(row: tuple[object, ...]) -> bool:
     return bool(row) and isinstance(row[0], str) and (row[0] == RECORD or row[0].startswith(REPORT_PREFIX))
 
 
-LANE = "lease"
-LOOK_S = 0.1  # between a standby's polls of the lease; a real one is notified, or sleeps until it expires
-
-
 class SharedDatabase:
     """The tables and the leader lease that two backends share. It outlives them."""
 
@@ -73,35 +72,110 @@ class SharedDatabase:
         self.holder = ""
         self.until_s = 0.0
         self.unreachable_for: frozenset[str] = frozenset()  # processes that get no answer
+        self.commits = tables.position.commits
+        self.released = asyncio.Event()  # replaced whenever it is set
 
-    async def lead(self, runtime: WorldRuntime, period_s: float) -> "LeasedStore":
-        """Wait until this process acquires the lease, which it renews from then on."""
-        while True:
-            asked_s = runtime.monotonic()
-            if store := await runtime.run_blocking(LANE, partial(self._take, runtime, period_s)):
-                store.keep(asked_s)
-                return store
-            await asyncio.sleep(LOOK_S)
+    def of(self, runtime: WorldRuntime, period_s: float) -> LeaseDatabase:
+        """As this process reaches it."""
+        lease = WorldLease(self, runtime, period_s)
+        return LeaseDatabase(
+            lease,
+            lambda: lease.read_meta("node_id").get("node_id"),
+            partial(LeasedStore, self, runtime, lease),
+            lambda error: DatabaseFailure(str(error)),
+        )
 
-    def _take(self, runtime: WorldRuntime, period_s: float) -> "LeasedStore | None":
-        name, now_s = runtime.process.name, runtime.monotonic()
-        if name in self.unreachable_for or now_s < self.until_s:
+    def notify(self) -> None:
+        self.released.set()
+        self.released = asyncio.Event()
+
+
+class WorldLease(Lease):
+    """The node's lease, with a model in place of its SQL."""
+
+    error = StoreUnavailable
+
+    def __init__(self, database: SharedDatabase, runtime: WorldRuntime, period_s: float) -> None:
+        super().__init__(runtime.process.name, period_s, runtime.monotonic)
+        self._database = database
+        self._runtime = runtime
+        self._released = database.released
+        self._renewing: asyncio.Task[None] | None = None
+
+    def _connect(self) -> SharedDatabase:
+        if self.name in self._database.unreachable_for:
+            raise StoreUnavailable("the database is away")
+        return self._database
+
+    def _read(self) -> LeaseRow:
+        db = self._connect()
+        self._released = db.released
+        return LeaseRow(db.epoch, db.commits, db.holder, db.until_s - self._clock())
+
+    def _take(self) -> CommitPosition | None:
+        db = self._connect()
+        if self._clock() < db.until_s:
             return None
-        self.epoch, self.holder, self.until_s = self.epoch + 1, name, now_s + period_s
-        return LeasedStore(self, runtime, LeaseTimer(period_s, runtime.monotonic))
+        db.epoch, db.holder, db.until_s = db.epoch + 1, self.name, self._clock() + self.period_s
+        return CommitPosition(db.epoch, db.commits)
+
+    def _renew(self) -> bool:
+        db = self._connect()
+        if (db.epoch, db.holder) != (self.epoch, self.name) or db.commits < self.commits:
+            return False
+        db.until_s = self._clock() + self.period_s
+        return True
+
+    def _release(self) -> None:
+        db = self._connect()
+        if (db.epoch, db.holder) == (self.epoch, self.name):
+            db.until_s = self._clock()
+        db.notify()
+
+    def _mark_as_copy(self) -> None:
+        db = self._connect()
+        db.epoch, db.holder, db.until_s = db.epoch + 1, self.name, self._clock()
+        self.put_meta(COPY, b"")
+
+    async def released(self, runtime: Runtime, timeout_s: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._released.wait()
+
+    def read_meta(self, *keys: str) -> dict[str, bytes]:
+        tables = self._connect().tables
+        return {key: value for key in keys if (value := tables.meta(key)) is not None}
+
+    def put_meta(self, key: str, value: bytes) -> None:
+        self._connect().tables.commit([(META.put, [(key, value)])])
+
+    def _start_renewing(self) -> None:
+        self._renewing = self._runtime.spawn(self._keep_renewing(), "lease")
+
+    async def _keep_renewing(self) -> None:
+        while True:
+            if (pause_s := await self._runtime.run_blocking(LANE, self._beat)) is None:
+                return
+            await asyncio.sleep(pause_s)
+
+    def _stop_renewing(self) -> None:
+        if self._renewing is not None:
+            self._renewing.cancel()
+
+    def disconnect(self) -> None:
+        """The model keeps no connection."""
 
 
 class LeasedStore(Store):
     """One backend's connection to the shared database, for one lease epoch."""
 
-    def __init__(self, database: SharedDatabase, runtime: WorldRuntime, term: LeaseTimer) -> None:
-        self.epoch = database.epoch
-        self.found = CommitPosition(database.epoch - 1, database.tables.position.commits)
+    def __init__(self, database: SharedDatabase, runtime: WorldRuntime, lease: Lease) -> None:
+        self.epoch = lease.epoch
+        self.found = CommitPosition(lease.found_epoch, lease.commits)
         self._database = database
         self._runtime = runtime
-        self._term = term
+        self._lease = lease
         self._outage = DatabaseOutage()
-        self._renewing: asyncio.Task[None] | None = None
 
     @property
     def is_deposed(self) -> bool:
@@ -112,35 +186,16 @@ class LeasedStore(Store):
     def _is_unreachable(self) -> bool:
         return self._runtime.process.name in self._database.unreachable_for
 
-    def keep(self, asked_s: float) -> None:
-        self._term.extend(asked_s)
-        self._renewing = self._runtime.spawn(self._renew(), "lease")
-
-    async def _renew(self) -> None:
-        while True:
-            asked_s = self._runtime.monotonic()
-            if is_renewed := await self._runtime.run_blocking(LANE, self._renewed):
-                self._term.extend(asked_s)
-            await asyncio.sleep(self._term.period_s * (RENEW_SHARE if is_renewed else RETRY_SHARE))
-
-    def _renewed(self) -> bool:
-        """Renew the lease. An expired one is renewed too, unless another backend has taken over."""
-        if self._is_unreachable:
-            return False
-        if self.is_deposed:
-            self._term.lose(taken_over(self._database.holder))
-            return False
-        self._database.until_s = self._runtime.monotonic() + self._term.period_s
-        return True
-
     def commit(self, statements: Statements) -> None:
-        self._term.holds()
+        self._lease.holds()
         with self._outage.around(is_unreachable=self._is_unreachable):
             if self.is_deposed:
-                raise self._term.lose(taken_over(self._database.holder))
+                raise self._lease.lose(taken_over(self._database.holder))
             if self._runtime.monotonic() >= self._database.until_s:
                 raise StoreUnavailable("the lease ran out while the database did not answer")
             self._database.tables.commit(statements)
+            self._database.commits += 1
+        self._lease.commits = self._database.commits
         self.commits += 1
 
     def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
@@ -152,15 +207,11 @@ class LeasedStore(Store):
         self._database.tables.backup(target)
 
     def leads(self) -> bool:
-        return self._term.holds()
+        return self._lease.holds()
 
     @property
     def lease_left_s(self) -> float:
-        return self._term.left_s
+        return self._lease.left_s
 
     def close(self) -> None:
-        if self._renewing is not None:
-            self._renewing.cancel()
-        self._term.resign()
-        if not (self._is_unreachable or self.is_deposed):
-            self._database.until_s = self._runtime.monotonic()
+        self._lease.release()

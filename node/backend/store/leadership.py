@@ -1,16 +1,14 @@
-"""Leader election on PostgreSQL: takes the lease at once, or waits as a standby until it is free."""
+"""Leader election: takes the lease at once, or waits as a standby until it is free."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
 
-import psycopg
-
 from node.backend.store import identity
 from node.backend.store.engine import engine_of
-from node.backend.store.lease import LeaderLease, refusal
-from node.backend.store.postgres_store import PostgresStore, is_transient_error, prepare
+from node.backend.store.lease_holder import LANE, DatabaseFailure, Lease, LeaseDatabase
 from node.backend.store.standby_reports import StandbyReporter
+from node.backend.store.store import Store
 from node.backend.store.watermark import Watermark
 from node.config.model import BackendConfig
 from node.crypto.derivation import node_secret
@@ -19,11 +17,10 @@ from node.errors import Refused
 from node.membership.host_checks import StartCheck
 from node.membership.standby import CurrentLeader, OnWaiting, StandbyMonitor, has_other_backends
 from node.runtime import logs
-from node.runtime.postgres import PostgresMisconfigured, text_of
+from node.runtime.extras import pip_install
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
-LANE = "lease"
 # lease periods that a non-standby waits, since a killed predecessor leaves its lease behind
 PATIENCE_PERIODS = 2
 MAX_WAIT_S = 1.0  # between two looks
@@ -44,40 +41,52 @@ async def lead(
     on_waiting: OnWaiting | None = None,
     start_check: StartCheck | None = None,
     on_database_error: OnDatabaseError | None = None,
-) -> PostgresStore:
-    """The node's database, once we lead. Raises Refused where it can't be, or another backend leads and goes on."""
+    database: LeaseDatabase | None = None,
+) -> Store:
+    """The node's database, once we lead. Raises Refused where it can't be, or another backend leads and goes on.
+
+    `database`: in place of the configured PostgreSQL, in a simulation.
+    """
+    database = database or _postgres(config)
     waiting = StandbyMonitor(config, runtime, on_waiting)
     waiting.on_database_error = on_database_error
     # A unit that was written before the node had a standby lacks --standby, and would fail after every failover.
     standby = standby or has_other_backends(config)
-    return await waiting.until(_lead(config, runtime, waiting, start_check, standby=standby))
+    return await waiting.until(_lead(config, runtime, database, waiting, start_check, standby=standby))
+
+
+def _postgres(config: BackendConfig) -> LeaseDatabase:
+    try:
+        from node.backend.store.postgres_election import postgres_of  # noqa: PLC0415 - needs an extra
+    except ImportError as error:
+        raise Refused(f"database: {error}; run: {pip_install('postgres')}") from error
+    return postgres_of(config)
 
 
 async def _lead(
     config: BackendConfig,
     runtime: Runtime,
+    database: LeaseDatabase,
     waiting: StandbyMonitor,
     start_check: StartCheck | None,
     *,
     standby: bool,
-) -> PostgresStore:
-    lease, on_error = LeaderLease(config.database, config.lease_s), waiting.note_database_error
+) -> Store:
+    lease, on_error = database.lease, waiting.note_database_error
     patience_s = None if standby else PATIENCE_PERIODS * config.lease_s
     reporter = None
     try:
-        known = await _prepare_database(
-            config, runtime, lease, _DatabaseRetries(runtime, patience_s, on_error)
-        )
+        known = await _prepare_database(runtime, database, _DatabaseRetries(runtime, patience_s, on_error))
         seed = _checked_seed(config, known, standby=standby)
         reporter = None if seed is None else StandbyReporter(config, runtime, seed, start_check)
         await _take_lease(
-            lease,
+            database,
             runtime,
             _DatabaseRetries(runtime, patience_s, on_error),
             _StandbyWatermark(config, runtime, None if seed is None else _node_id(seed)),
             partial(_stand_by, lease, reporter, waiting),
         )
-        store = await _open_store(config, runtime, lease)
+        store = await _open_store(runtime, database)
     except BaseException:
         lease.give_up()
         await runtime.run_blocking(LANE, lease.release)  # after what is under way there
@@ -107,18 +116,18 @@ class _DatabaseRetries:
         self._rejected_since_s, self._said = None, ("", 0.0)
         self._on_error("")
 
-    async def failed(self, error: psycopg.Error) -> None:
+    async def failed(self, failure: DatabaseFailure) -> None:
         """Returns when it is time to try again. Raises Refused."""
-        now_s, text = self._clock(), text_of(error)
+        now_s, text = self._clock(), failure.text
         self._on_error(f"database: {text}")
-        if not isinstance(error, PostgresMisconfigured):
+        if not failure.is_rejection:
             self._rejected_since_s = None
         elif self._rejected_since_s is None:
             self._rejected_since_s = now_s
         elif now_s - self._rejected_since_s > REJECTED_FOR_S:
-            raise refusal(error) from error
-        if self.is_over or not is_transient_error(error):
-            raise refusal(error) from error
+            raise failure.refusal
+        if self.is_over or not failure.is_transient:
+            raise failure.refusal
         if text != self._said[0] or now_s - self._said[1] > REPEAT_S:
             log.warning("no_database", error=text)
             self._said = (text, now_s)
@@ -134,7 +143,7 @@ class _StandbyWatermark:
         self._node_id = node_id
         self._is_behind = False
 
-    async def saw(self, lease: LeaderLease) -> None:
+    async def saw(self, lease: Lease) -> None:
         """Raises Refused where the watermark cannot be read or written."""
         if self._node_id is None or not lease.seen.commits:
             return
@@ -151,14 +160,14 @@ class _StandbyWatermark:
 
 
 async def _prepare_database(
-    config: BackendConfig, runtime: Runtime, lease: LeaderLease, retries: _DatabaseRetries
+    runtime: Runtime, database: LeaseDatabase, retries: _DatabaseRetries
 ) -> bytes | None:
     """The id of the node in the database; a server that is just starting is waited for."""
     while True:
         try:
-            return await runtime.run_blocking(LANE, partial(prepare, config.database, lease.servers))
-        except psycopg.Error as error:
-            await retries.failed(error)
+            return await runtime.run_blocking(LANE, database.prepare)
+        except database.lease.error as error:
+            await retries.failed(database.explain(error))
 
 
 def _checked_seed(config: BackendConfig, known: bytes | None, *, standby: bool) -> bytes | None:
@@ -174,8 +183,8 @@ def _node_id(seed: bytes) -> NodeId:
     return NodeId(public_key(node_secret(seed)))
 
 
-async def _stand_by(lease: LeaderLease, reporter: StandbyReporter | None, waiting: StandbyMonitor) -> None:
-    """After each look at a lease that another backend holds. Raises psycopg's errors."""
+async def _stand_by(lease: Lease, reporter: StandbyReporter | None, waiting: StandbyMonitor) -> None:
+    """After each look at a lease that another backend holds. Raises `lease.error`."""
     if reporter is None:
         return
     await reporter.report(lease, LANE)
@@ -185,21 +194,21 @@ async def _stand_by(lease: LeaderLease, reporter: StandbyReporter | None, waitin
     )
 
 
-async def _open_store(config: BackendConfig, runtime: Runtime, lease: LeaderLease) -> PostgresStore:
+async def _open_store(runtime: Runtime, database: LeaseDatabase) -> Store:
     try:
-        return await runtime.run_blocking(LANE, lambda: PostgresStore(config.database, lease))
-    except psycopg.Error as error:
-        raise refusal(error) from error
+        return await runtime.run_blocking(LANE, database.open_store)
+    except database.lease.error as error:
+        raise database.explain(error).refusal from error
 
 
 async def _take_lease(
-    lease: LeaderLease,
+    database: LeaseDatabase,
     runtime: Runtime,
     retries: _DatabaseRetries,
     witness: _StandbyWatermark,
     stand_by: Callable[[], Awaitable[None]],
 ) -> None:
-    said = False
+    lease, said = database.lease, False
     while True:
         try:
             try:
@@ -219,7 +228,7 @@ async def _take_lease(
             free_s = runtime.monotonic() + left_s
             await stand_by()
             left_s = max(0.0, free_s - runtime.monotonic())
-            await runtime.run_blocking(LANE, partial(lease.wait, min(left_s + 0.001, MAX_WAIT_S)))
-        except psycopg.Error as error:
+            await lease.released(runtime, min(left_s + 0.001, MAX_WAIT_S))
+        except database.lease.error as error:
             await runtime.run_blocking(LANE, lease.disconnect)
-            await retries.failed(error)
+            await retries.failed(database.explain(error))

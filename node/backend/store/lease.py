@@ -6,19 +6,20 @@ row's.
 """
 
 import os
-from contextlib import suppress
+from functools import partial
 
 import psycopg
 
 from node.backend.store.engine import HANDOVER
-from node.backend.store.lease_deadline import RENEW_SHARE, RETRY_SHARE, LeaseTimer, taken_over
+from node.backend.store.lease_deadline import RENEW_SHARE
+from node.backend.store.lease_holder import LANE, WENT_BACK, DatabaseFailure, Lease, LeaseRow
 from node.backend.store.postgres_session import END_SESSIONS, session_on
 from node.backend.store.store import COPY, CommitPosition
 from node.errors import FatalError, Refused
 from node.runtime.periodic_thread import PeriodicThread, since_boot_s
 from node.runtime.postgres import PostgresConnection, PostgresHosts, text_of
+from node.runtime.runtime import Runtime
 
-MAX_STALL_S = 30.0  # of our loop: a process that hangs must not lead for ever
 # A write is given up after a renewal interval, so that the lease outlasts one lost connection; but within these limits.
 MIN_WRITE_TIMEOUT_S, MAX_WRITE_TIMEOUT_S = 3.0, 10.0
 RELEASE_TIMEOUT_S = 3.0  # a lease that is not released expires
@@ -89,10 +90,6 @@ PUT_META = (
     "INSERT INTO meta SELECT %s, %s WHERE set_config('synchronous_commit', 'off', true) = 'off' "
     "AND NOT EXISTS (SELECT FROM meta WHERE key = %s) ON CONFLICT (key) DO UPDATE SET value = excluded.value"
 )
-WENT_BACK = (
-    "the database went back behind what it had confirmed (a restored backup, or a replica that lagged); "
-    "put the newest copy back"
-)
 
 
 def connect(url: str, name: str) -> PostgresConnection:
@@ -107,46 +104,53 @@ def turn_of(schema: int) -> str:
     return "lnnode_turn" if schema == FIRST_SCHEMA else f"lnnode_turn_{schema}"
 
 
-class LeaderLease(LeaseTimer):
-    """Acquires and renews the lease, over its own connection and thread."""
+class LeaderLease(Lease):
+    """The lease on PostgreSQL, over its own connection and thread."""
+
+    error = psycopg.Error
 
     def __init__(self, url: str, period_s: float) -> None:
-        super().__init__(period_s, since_boot_s)
+        super().__init__(f"{os.uname().nodename}:{os.getpid()}", period_s, since_boot_s)
         self.servers = PostgresHosts(url)
         self.write_timeout_s = min(max(period_s * RENEW_SHARE, MIN_WRITE_TIMEOUT_S), MAX_WRITE_TIMEOUT_S)
-        self._name = f"{os.uname().nodename}:{os.getpid()}"
         self._session = session_on(self.servers, LEASE_NAME, lambda db: db.execute(f"LISTEN {CHANNEL}"))
         self._pulse: PeriodicThread | None = None
-        self.epoch = 0
-        self.found_epoch = 0
-        self.commits = 0  # the highest count that was confirmed to us; the store raises it
-        self.holder = ""
-        self.seen = CommitPosition(0, 0)  # by the last attempt
 
-    # acquiring the lease
-
-    def attempt(self) -> float | None:
-        """Take the lease if it is free, and return None. Otherwise return the seconds that it has left.
-
-        Raises psycopg's errors where the database does not answer.
-        """
+    def _read(self) -> LeaseRow:
         with self._session.use(self.write_timeout_s) as db:
-            asked_s = since_boot_s()
-            (row,) = db.execute(LOOK, (HANDOVER,)).fetchall()
-            self.found_epoch, commits, self.holder, left_s, is_in_migration = row
-            # The counts of an unfinished or retired copy would put the watermark ahead of the live SQLite file.
-            self.seen = CommitPosition(0, 0) if is_in_migration else CommitPosition(self.found_epoch, commits)
-            if left_s > 0:
-                return float(left_s)
+            return LeaseRow(*db.execute(LOOK, (HANDOVER,)).fetchall()[0])
+
+    def _take(self) -> CommitPosition | None:
+        with self._session.use(self.write_timeout_s) as db:
             db.execute(END_OTHERS, (STORE_NAME,))
             # Once the replica has confirmed this, it has all that earlier epochs left unconfirmed.
-            taken = db.execute(TAKE, (self._name, self.period_s)).fetchone()
-        if taken is None:
-            return 0.0  # somebody was faster
-        self.epoch, self.commits = taken
-        self.extend(asked_s)
-        self._pulse = PeriodicThread("lease", self._beat)
-        return None
+            taken = db.execute(TAKE, (self.name, self.period_s)).fetchone()
+        return None if taken is None else CommitPosition(*taken)
+
+    def _renew(self) -> bool:
+        try:
+            with self._session.use(self.write_timeout_s) as db:
+                if not db.execute(RENEW, (self.period_s, self.epoch, self.name, self.commits)).rowcount:
+                    return False
+                self.servers.prefer(db)  # the store follows the lease
+        except psycopg.errors.UndefinedTable:
+            raise self.lose(WENT_BACK) from None
+        return True
+
+    def _release(self) -> None:
+        with self._session.use() as db:
+            db.execute(RELEASE, (self.epoch, self.name))
+            db.execute(f"NOTIFY {CHANNEL}")
+
+    def _mark_as_copy(self) -> None:
+        with self._session.use(self.write_timeout_s) as db:
+            self._mark(db)
+
+    def _mark(self, db: PostgresConnection) -> None:
+        db.execute(MARK_AS_COPY, (self.name, COPY))
+
+    async def released(self, runtime: Runtime, timeout_s: float) -> None:
+        await runtime.run_blocking(LANE, partial(self.wait, timeout_s))
 
     def wait(self, seconds: float) -> None:
         """Wait until the holder releases the lease, for at most this long."""
@@ -154,88 +158,45 @@ class LeaderLease(LeaseTimer):
             list(db.notifies(timeout=seconds, stop_after=1))
 
     def read_meta(self, *keys: str) -> dict[str, bytes]:
-        """Raises psycopg's errors."""
         with self._session.use(self.write_timeout_s) as db:
             return dict(db.execute(READ_META, (list(keys),)).fetchall())
 
     def put_meta(self, key: str, value: bytes) -> None:
-        """Write a row without the lease, so only one that the node's state does not depend on.
-
-        Raises psycopg's errors.
-        """
         with self._session.use(self.write_timeout_s) as db:
             db.execute(PUT_META, (key, value, HANDOVER))
+
+    # on the store's connection
+
+    def verify(self, db: PostgresConnection) -> None:
+        """Raises FatalError unless this server has our lease and all our commits; also psycopg's errors."""
+        try:
+            self._verify(lambda: LeaseRow(*db.execute(READ).fetchall()[0]), partial(self._mark, db))
+        except psycopg.errors.UndefinedTable:
+            raise self.lose(WENT_BACK) from None
+
+    def went_back(self, db: PostgresConnection) -> FatalError:
+        """Resign after the database lost commits, and mark it as a copy for the other backends."""
+        return self._went_back(partial(self._mark, db))
+
+    # the connection
+
+    def _start_renewing(self) -> None:
+        self._pulse = PeriodicThread("lease", self._beat)
+
+    def _stop_renewing(self) -> None:
+        if self._pulse is not None:
+            self._pulse.stop(RELEASE_TIMEOUT_S)
 
     def disconnect(self) -> None:
         self._session.disconnect()
 
-    # renewing the lease
-
-    def _beat(self) -> float | None:
-        """Renew; the pause until the next time."""
-        if self._lost:
-            return None
-        if self._looked_s is not None and since_boot_s() - self._looked_s > MAX_STALL_S:
-            return self.period_s * RENEW_SHARE
-        try:
-            with self._session.use(self.write_timeout_s) as db:
-                asked_s = since_boot_s()
-                if not db.execute(RENEW, (self.period_s, self.epoch, self._name, self.commits)).rowcount:
-                    self.verify(db)
-                    return self.period_s * RETRY_SHARE
-                self.servers.prefer(db)  # the store follows the lease
-        except FatalError:
-            return None
-        except psycopg.errors.UndefinedTable:
-            self.lose(WENT_BACK)
-            return None
-        except psycopg.Error as error:
-            self.renewal_failed(text_of(error))
-            self.disconnect()
-            return self.period_s * RETRY_SHARE
-        self.extend(asked_s)
-        return self.period_s * RENEW_SHARE
-
-    def verify(self, db: PostgresConnection) -> None:
-        """Raises FatalError unless this server has our lease and all our commits; also psycopg's errors."""
-        known = self.commits  # before the row is read: the store goes on meanwhile
-        try:
-            epoch, commits, holder, _ = db.execute(READ).fetchall()[0]
-        except psycopg.errors.UndefinedTable:
-            raise self.lose(WENT_BACK) from None
-        # A replica that missed the start of our epoch gives its number to another backend.
-        if commits < known or epoch < self.epoch or (epoch == self.epoch and holder != self._name):
-            raise self.went_back(db)
-        if epoch > self.epoch:
-            raise self.lose(taken_over(holder))
-
-    def went_back(self, db: PostgresConnection) -> FatalError:
-        """Resign after the database lost commits, and mark it as a copy for the other backends."""
-        self.resign()
-        with suppress(psycopg.Error):
-            db.execute(MARK_AS_COPY, (self._name, COPY))
-        return self.lose(WENT_BACK)
-
     def give_up(self) -> None:
-        """From any thread: no call to the database outlasts the time for a release."""
         self.servers.end_within(RELEASE_TIMEOUT_S)
 
-    def release(self) -> None:
-        """Release the lease, and notify the standbys."""
-        self.give_up()
-        if self._pulse is not None:
-            self._pulse.stop(RELEASE_TIMEOUT_S)
-        self.resign()
-        try:
-            if self.epoch and not self._lost:
-                with self._session.use() as db:
-                    db.execute(RELEASE, (self.epoch, self._name))
-                    db.execute(f"NOTIFY {CHANNEL}")
-        except psycopg.Error:
-            self.lose("the lease ran out")  # it does so by itself
+    def _close(self) -> None:
         self._session.close()
 
 
 def refusal(error: psycopg.Error) -> Refused:
     """The error to show an operator for a database that cannot be used."""
-    return Refused(f"database: {text_of(error)}; check the setting `database` and the server")
+    return DatabaseFailure(text_of(error)).refusal

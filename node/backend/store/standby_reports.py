@@ -9,7 +9,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from node.backend.store import identity
-from node.backend.store.lease import LeaderLease
+from node.backend.store.lease_holder import Lease
 from node.config.model import BackendConfig
 from node.config.scope import ALIKE_ON_HOSTS, values_of, with_values
 from node.config.stored import (
@@ -60,8 +60,8 @@ class StandbyReporter:
         self.record: SettingsRecord | None = None  # none under a leader of 0.3.0
         self.settings_error = ""  # why it could not lead with the node's settings
 
-    async def report(self, lease: LeaderLease, lane: str) -> None:
-        """While another backend holds the lease. Raises psycopg's errors."""
+    async def report(self, lease: Lease, lane: str) -> None:
+        """While another backend holds the lease. Raises `lease.error`."""
         runtime = self._runtime
         self._watching = self._watching or runtime.spawn(self._watch_host_problems(), "settings")
         rows = await runtime.run_blocking(lane, partial(lease.read_meta, RECORD, PROPOSAL))
