@@ -13,6 +13,7 @@ from node.config.backup import ChannelBackupConfig
 from node.config.bitcoind import BitcoindConfig as BitcoindConfig  # noqa: PLC0414 - released here
 from node.config.cluster import AUTHORITY_FILE, MEMBER_FILE, ClusterConfig
 from node.config.dual_funding import DualFundingConfig
+from node.config.exposure import ExposureConfig
 from node.config.features import FeaturesConfig
 from node.config.limits import LimitsConfig
 from node.config.lsp import LspConfig
@@ -75,7 +76,12 @@ class ChannelConfig(ConfigSection, frozen=True):
         ),
     ] = 144
     max_dust_exposure_msat: Annotated[
-        int, about("Maximum total of trimmed (dust) HTLCs, which a force close loses to fees.", ge=0)
+        int,
+        about(
+            "Maximum total of trimmed (dust) HTLCs with one peer, which a force close loses to fees. With "
+            "`exposure.enforce`, of all its unenforceable HTLCs.",
+            ge=0,
+        ),
     ] = 50_000_000
     max_pending_per_peer: Annotated[int, about("Maximum pending channels per peer.", ge=1)] = 3
     max_pending: Annotated[
@@ -265,6 +271,7 @@ class BackendConfig(ConfigSection, frozen=True):
         ),
     ] = ""
     admission: AdmissionConfig = AdmissionConfig()
+    exposure: ExposureConfig = ExposureConfig()
 
     def __post_init__(self) -> None:
         _fill_tls(self)

@@ -52,6 +52,7 @@ LIVE = (
     "programs_need_local_socket",
     "dual_funding",
     "admission",
+    "exposure",
     *("lsp.tokens", "lsp.min_fee_msat", "lsp.fee_ppm", "lsp.chain_fee_percent", "lsp.min_payment_msat"),
     *("lsp.max_payment_msat", "lsp.min_channel_sat", "lsp.max_channel_sat", "lsp.lifetime_blocks"),
     *("lsp.max_to_self_delay", "lsp.valid_s", "lsp.max_orders", "lsp.max_unpaid_channels"),

@@ -26,7 +26,7 @@ BACKUP_KEYS = ("channel_backup.file", "channel_backup.command")
 # The values with which a backend starts or not, depending on its host.
 NEEDS_HOST: Values = {"assume_channels_valid": False, "features.zero_fee_commitments": True, "tor.only": True}
 # What a node from `lnnode init` begins with. As defaults, they would change existing nodes.
-OF_NEW_NODE: Values = {"admission.min_channel_sat": NEW_NODE_MIN_SAT}
+OF_NEW_NODE: Values = {"admission.min_channel_sat": NEW_NODE_MIN_SAT, "exposure.enforce": True}
 
 T = TypeVar("T")
 
@@ -115,9 +115,11 @@ class SettingsRecord(Struct, frozen=True):
         )
 
     def for_new_node(self, now_s: float) -> "SettingsRecord":
-        """With OF_NEW_NODE, unless the operator has set something in its section."""
-        chosen = {key.partition(".")[0] for key in (*self.values, *self.commanded)}
-        values = {key: value for key, value in OF_NEW_NODE.items() if key.partition(".")[0] not in chosen}
+        """With OF_NEW_NODE, except what the operator has set. Any admission rule replaces the minimum size."""
+        chosen = {*self.values, *self.commanded}
+        if any(key.startswith("admission.") for key in chosen):
+            chosen.add("admission.min_channel_sat")
+        values = {key: value for key, value in OF_NEW_NODE.items() if key not in chosen}
         return self.changed(values, BY_COMMAND, now_s, "lnnode init")
 
     def value(self, key: str) -> object:
