@@ -102,6 +102,7 @@ async def test_a_frontend_that_comes_back_before_its_old_link_is_known_to_be_los
     assert frontend.wire.closed
     frontend.link.connection_lost(None)
     assert held.channel.link is PeerConnectivity.ONLINE
+    assert bench.backend.switchboard.links == {"f1": again.link}
 
 
 async def test_a_frontend_that_holds_nothing_ends_the_waiting(bench):
