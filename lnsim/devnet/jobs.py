@@ -139,6 +139,7 @@ def _refuse_impossible(network: KeptNetwork, workload: wl.Workload) -> None:
     tag = str(workload.__struct_config__.tag)
     if (
         isinstance(workload, WORLD_ONLY)
+        or (isinstance(workload, wl.DatabaseAway) and workload.leader_alone)
         or (isinstance(workload, wl.StuckHtlcs) and workload.by == "race")
         or (isinstance(workload, wl.Negotiated) and workload.confirms == "commitment")
         or (isinstance(workload, wl.DataLoss) and (workload.kills or workload.again_after_s))

@@ -33,7 +33,7 @@ def write_file(data: bytes, file: Path) -> None:
 
 
 def to_json(result: RunResult) -> bytes:
-    return msgspec.json.encode(result) + b"\n"
+    return msgspec.json.encode({"verdict": result.verdict, **msgspec.structs.asdict(result)}) + b"\n"
 
 
 def read_all(path: Path) -> list[RunResult]:

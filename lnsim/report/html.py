@@ -13,7 +13,7 @@ from lnsim.metrics.recorder import TimelineMark, failures
 from lnsim.report.breakdowns import COLUMNS, OF_CHANNELS, OF_NODES, by_channel, by_node, parts
 from lnsim.report.panels import LegendRow, PlotPanel, distributions, over_time
 from lnsim.report.quantity import format_metric, seconds
-from lnsim.report.result import Check, RunResult
+from lnsim.report.result import PASSED, Check, RunResult
 from lnsim.report.summary import LATENCY_COLUMNS, facts, latencies
 from lnsim.report.verdict import COMPARED, found
 
@@ -173,10 +173,12 @@ def _plotly() -> str:
 def verdict_words(result: RunResult) -> str:
     checks = (*result.expectations, *result.invariants)
     held = sum(check.holds for check in checks)
-    word, kind = ("Passed", "good") if result.holds else ("Failed", "bad")
-    if result.holds and result.settled_nothing:
-        word, kind = "Passed, but no payment settled", "odd"
-    return f'<div class="verdict {kind}"><strong>{word}.</strong><span>{held} of {len(checks)} checks passed</span></div>'
+    kind = "good" if result.verdict == PASSED else "odd" if result.holds else "bad"
+    others = f", {len(result.not_checked)} not checked" if result.not_checked else ""
+    return (
+        f'<div class="verdict {kind}"><strong>{result.verdict.capitalize()}.</strong>'
+        f"<span>{held} of {len(checks)} checks passed{others}</span></div>"
+    )
 
 
 def _head(result: RunResult) -> str:
@@ -205,6 +207,11 @@ def _checks(result: RunResult) -> str:
         for title, checks in (("Expectations", result.expectations), ("Invariants", result.invariants))
         if checks
     ]
+    if skipped := "".join(
+        f'<li><span class="sign">-</span><span>{escape(text)}<br><small>{escape(reason)}</small></span></li>'
+        for text, reason in result.not_checked.items()
+    ):
+        parts.append(f'<section><h3>Not checked</h3><ul class="plain">{skipped}</ul></section>')
     return f'<div class="checks">{"".join(parts)}</div>' if parts else ""
 
 

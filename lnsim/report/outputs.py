@@ -72,7 +72,7 @@ def to_csv(result: RunResult) -> bytes:
 
 
 def to_junit(result: RunResult) -> bytes:
-    """Each check is a test."""
+    """Each check is a test, and skipped if it was not checked."""
     checks = [("expect", check) for check in result.expectations]
     checks += [("invariants", check) for check in result.invariants]
     checks.append(("run", Check("nothing went wrong", not result.complaints, "\n".join(result.complaints))))
@@ -80,20 +80,24 @@ def to_junit(result: RunResult) -> bytes:
     suite = ET.Element(
         "testsuite",
         name=result.name,
-        tests=str(len(checks)),
+        tests=str(len(checks) + len(result.not_checked)),
+        skipped=str(len(result.not_checked)),
         failures=str(failures),
         errors="0",
         time=f"{result.wall_s:.3f}",
         timestamp=result.started,
     )
     properties = ET.SubElement(suite, "properties")
-    for name in ("claim", "mode", "seed", "command"):
+    for name in ("claim", "mode", "seed", "command", "verdict"):
         ET.SubElement(properties, "property", name=name, value=_xml(str(getattr(result, name))))
     for group, check in checks:
         case = ET.SubElement(suite, "testcase", classname=f"{result.name}.{group}", name=_xml(check.text))
         if not check.holds:
             words = _xml(found(check) or "does not hold")
             ET.SubElement(case, "failure", message=words.partition("\n")[0]).text = words
+    for name, reason in result.not_checked.items():
+        case = ET.SubElement(suite, "testcase", classname=f"{result.name}.invariants", name=_xml(name))
+        ET.SubElement(case, "skipped", message=_xml(reason))
     text = ET.tostring(suite, encoding="unicode")
     return f'<?xml version="1.0" encoding="utf-8"?>\n{text}\n'.encode()
 

@@ -6,6 +6,8 @@ from lnsim.metrics.recorder import TimelineMark, TimeSeries, TimeWindow, UnitHis
 from lnsim.scenario.metrics import is_counter
 
 RUNNING_NODES = "nodes"  # the mode of a run that drives nodes which it did not start
+CONSERVED = "every msat accounted for"
+PASSED = "passed"
 
 
 class Check(Struct, frozen=True):
@@ -36,13 +38,21 @@ class RunResult(Struct, frozen=True, kw_only=True):
     marks: list[TimelineMark] = []
     histograms: dict[str, UnitHistogram] = {}
     expectations: list[Check] = []
-    invariants: list[Check] = []
+    invariants: list[Check] = []  # those that were checked
     complaints: list[str] = []  # what went wrong besides; each fails the run
     warnings: list[str] = []  # caveats about the figures
+    not_checked: dict[str, str] = {}  # the other invariants, each with the reason
 
     @property
     def holds(self) -> bool:
         return not self.complaints and all(check.holds for check in (*self.expectations, *self.invariants))
+
+    @property
+    def verdict(self) -> str:
+        """The words that every output shows."""
+        if not self.holds:
+            return "failed"
+        return f"{PASSED}, but no payment settled" if self.settled_nothing else PASSED
 
     @property
     def settled_nothing(self) -> bool:

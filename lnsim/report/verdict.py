@@ -1,6 +1,7 @@
 """Prints a run's verdict: the checks that passed and failed, and the command that reproduces the run."""
 
 import re
+from collections import Counter
 
 from rich.console import Group, RenderableType
 from rich.padding import Padding
@@ -11,7 +12,7 @@ from lnsim.metrics.recorder import failures
 from lnsim.report.breakdowns import COLUMNS
 from lnsim.report.breakdowns import parts as by_name
 from lnsim.report.quantity import format_metric, seconds
-from lnsim.report.result import RUNNING_NODES, Check, RunResult
+from lnsim.report.result import CONSERVED, PASSED, RUNNING_NODES, Check, RunResult
 from lnsim.report.summary import LATENCY_COLUMNS, facts, latencies
 from node.inputs.text import printable
 
@@ -34,6 +35,8 @@ def render(result: RunResult) -> RenderableType:
     if checks.row_count:
         parts.append(checks)
     parts += [_invariants(result.invariants)] if result.invariants and are_ours else []
+    reasons = Counter(result.not_checked.values())
+    parts += [Text(f"-  {count} not checked: {printable(why)}", DIM) for why, count in reasons.items()]
     parts += [Text(f"! {violation}", BAD) for violation in result.complaints]
     parts += [Text(f"! {warning}", ODD) for warning in result.warnings]
     parts += _facts(result)
@@ -46,9 +49,7 @@ def render(result: RunResult) -> RenderableType:
 
 
 def _headline(result: RunResult) -> Text:
-    word, style = ("passed", GOOD) if result.holds else ("failed", BAD)
-    if result.holds and result.settled_nothing:
-        word, style = "passed, but no payment settled", ODD
+    word, style = result.verdict, GOOD if result.verdict == PASSED else ODD if result.holds else BAD
     took = f"{result.mode}, seed {result.seed}, {seconds(result.duration_s)}"
     if result.mode == "world":
         took += f" in {seconds(result.wall_s)}"
@@ -68,10 +69,10 @@ def _row(check: Check) -> tuple[Text, Text, Text]:
 
 def _invariants(checks: list[Check]) -> Text:
     held = sum(check.holds for check in checks)
-    if held == len(checks) == 1:  # that no process is left
-        return Text("   the run ended early, so the invariants were not checked", DIM)
     if held == len(checks):
-        return Text.assemble(("✓", GOOD), f"  {held} invariants hold: nothing was lost")
+        lost = (f": nothing was lost {found(check)}".rstrip() for check in checks if check.text == CONSERVED)
+        words = "1 invariant holds" if held == 1 else f"{held} invariants hold"
+        return Text.assemble(("✓", GOOD), f"  {words}{next(lost, '')}")
     return Text.assemble(
         ("✗", BAD), (f"  {len(checks) - held} of {len(checks)} invariants are broken", "bold")
     )

@@ -56,6 +56,7 @@ class NetworkBuilder:
 
     def __init__(self, stage: Stage, say: Say) -> None:
         self.opened: dict[tuple[str, str], ChannelEnd] = {}  # by node and channel id
+        self.connected: dict[str, int] = {}  # light peers, by group
         self._ends = {(end.node, end.peer, end.number): end for end in ends(stage.scenario.topology)}
         self._of_pair: Counter[frozenset[str]] = Counter()
         self._stage = stage
@@ -313,6 +314,7 @@ class NetworkBuilder:
     async def _crowd(self, group: PeerGroup) -> None:
         assert group.swarm is not None
         result: dict[str, Any] = await group.swarm.call("connect", per_s=group.spec.connect_per_s)
+        self.connected[group.name] = result["connected"]
         self._say("info", f"{result['connected']} light peers of {group.name} connected")
         if result.get("failed"):
             self._say("bad", f"{result['failed']} light peers of {group.name} could not connect")

@@ -28,9 +28,22 @@ from lnsim.run.checks.close_resolution import (
     mine_until_resolved,
     wait_for_others,
 )
-from lnsim.run.checks.invariants import AGREEMENT, NO_LEAK, Found, check, claim_cost_msat
+from lnsim.run.checks.invariants import check, claim_cost_msat
 from lnsim.run.checks.ledger import ExpectedBalances
 from lnsim.run.checks.liveness import LIVENESS, PATIENCE_S, simulated_peers, unfinished
+from lnsim.run.checks.load import BUILT, NO_LOAD, OFFERED, missing_peers, offered
+from lnsim.run.checks.needs import (
+    ALL_PAY,
+    ENDED_EARLY,
+    LEFT_OUT,
+    NO_LEAK,
+    TOTALS,
+    TRUE_OUTCOMES,
+    Found,
+    Need,
+    not_checked,
+    unmet_needs,
+)
 from lnsim.run.checks.offers import OFFERS, reconcile_offers
 from lnsim.run.checks.reports import attribute_fees, false_reports, false_totals, read_totals
 from lnsim.run.context import RunContext, WorkloadTasks
@@ -106,6 +119,8 @@ class ScenarioRun:
         self._say = say
         self._violations: list[str] = []
         self._checks: list[Check] = []
+        self._built: Check | None = None
+        self._unmet: set[Need] | None = None  # once the final checks have run
         self._warnings: list[str] = []
         self._clock = clock
         self._sampled_s = 0.0
@@ -167,7 +182,14 @@ class ScenarioRun:
 
     async def _build(self) -> NetworkBuilder:
         builder = NetworkBuilder(self.stage, self._say)
-        await builder.build()
+        try:
+            await builder.build()
+        except (CallFailed, ProcessFailed, TimeoutError):
+            self._built = Check(BUILT, holds=False)
+            raise
+        missing = list(missing_peers(self.stage.scenario, builder.connected))
+        self._built = Check(BUILT, not missing)
+        self._violations += missing
         return builder
 
     async def _middle(self, opened: Mapping[tuple[str, str], ChannelEnd], timeline: Timeline | None) -> None:
@@ -219,7 +241,7 @@ class ScenarioRun:
         attribute_fees(totals_before, totals_after, ledger)
         odd = list(false_totals(totals_before, totals_after, ledger))
         is_whole = ledger.recoverable_msat is None  # a lost database loses its totals too
-        counted = [("every node's totals are those of its payments", odd)] if is_whole else []
+        counted = [(TOTALS, odd)] if is_whole else []
         more = (*probed, *counted, *ledger.violations.items(), *await self._seen_inside(ledger, after))
         await self._check(ledger, before, after, given_up, *more)
 
@@ -271,7 +293,7 @@ class ScenarioRun:
             if stage.chain is not None and ledger.touched_the_chain:
                 await stage.chain.mine(1)  # for what was swept since: by LDK, or as fees have fallen
             after = await balances.read(ledger.nodes, stage.chain, ledger)
-        return after, [("everybody can pay everybody afterwards", stuck), (NO_LEAK, left)]
+        return after, [(ALL_PAY, stuck), (NO_LEAK, left)]
 
     async def _check(
         self,
@@ -282,8 +304,7 @@ class ScenarioRun:
         *more: Found,
     ) -> None:
         self._checks, violations = await check(self.stage, ledger, before, after, given_up, *more)
-        if self._origin.mode != "world":
-            self._checks = [each for each in self._checks if each.text not in (AGREEMENT, NO_LEAK)]
+        self._unmet = unmet_needs(self.stage, ledger, before, after)
         self._violations += violations
 
     async def _seen_inside(self, ledger: ExpectedBalances, after: balances.BalanceSnapshot) -> list[Found]:
@@ -294,7 +315,7 @@ class ScenarioRun:
         if ledger.recoverable_msat is not None:
             ledger.recoverable_msat -= host.forfeited_msat()
         untrue = await false_reports(ledger, host.reports, after.remains.taken, dust_msat)
-        return [("every outcome reported as final is true", untrue), *host.findings()]
+        return [(TRUE_OUTCOMES, untrue), *host.findings()]
 
     async def _count_losses(
         self, ledger: ExpectedBalances, before: balances.BalanceSnapshot, after: balances.BalanceSnapshot
@@ -392,6 +413,10 @@ class ScenarioRun:
         measured = recorder.metrics()
         metrics = dict(sorted((uncounted(measured) | measured | self.judge.asked()).items()))
         limited, series = generator_bottleneck(metrics), recorder.series()
+        load, is_early = offered(scenario, metrics), self._unmet is None
+        skipped = not_checked(self._checks, self._unmet or (), ENDED_EARLY if is_early else LEFT_OUT)
+        if load is None or (is_early and load.holds):
+            load, skipped[OFFERED] = None, ENDED_EARLY if is_early else NO_LOAD
         return RunResult(
             name=scenario.name,
             claim=scenario.claim,
@@ -409,7 +434,8 @@ class ScenarioRun:
             marks=recorder.marks,
             histograms=recorder.snapshot().histograms,
             expectations=expectations,
-            invariants=self._checks,
+            invariants=[*self._checks, *filter(None, (self._built, load))],
+            not_checked=skipped,
             complaints=self._violations,
             warnings=[
                 *self._warnings,

@@ -71,6 +71,7 @@ WALLET_FAULTS = ("locked", "unloaded", "missing")
 RESTORES = ("static_backup", "database", "snapshot")
 MIN_FULL_PER_KW = 500  # of what blocks take where something else is to stay in the mempool
 BESIDE_EDGE_CASES = (wl.Kill, wl.Restart, wl.SlowDisk, wl.ReconnectStorm)
+ON_THE_DATABASE = (wl.SlowDisk, wl.DatabaseAway, wl.DiskFault, wl.DataLoss)
 LINK_FAULTS = ("cut", "clog", "delay")
 MAX_BETWEEN = 2_000  # channels between peers: a mesh of some dozens, or a long ring
 SET_BY_THE_RUN = frozenset(
@@ -298,8 +299,7 @@ def located(error: msgspec.ValidationError, within: str = "") -> tuple[str, str]
 
 
 def _workload(workload: wl.Workload, scenario: Scenario) -> FieldErrors:
-    if workload.start_s >= scenario.duration_s:
-        yield "start_s", f"has to be before the end of the scenario at {scenario.duration_s:g} s"
+    yield from _any_workload(workload, scenario)
     match workload:
         case wl.Payments() | wl.PossiblePayments():
             yield from (
@@ -359,6 +359,16 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> FieldErrors:
             pass
         case _:
             assert_never(workload)
+
+
+def _any_workload(workload: wl.Workload, scenario: Scenario) -> FieldErrors:
+    if workload.start_s >= scenario.duration_s:
+        yield "start_s", f"has to be before the end of the scenario at {scenario.duration_s:g} s"
+    if isinstance(workload, ON_THE_DATABASE) and scenario.topology.cluster.backend.get("database"):
+        yield (
+            "run",
+            "lnsim cannot disturb a database that it did not start; leave out topology.cluster.backend.database",
+        )
 
 
 def _recurring(workload: wl.ChannelChurn | wl.Growth | wl.SkipTime, scenario: Scenario) -> FieldErrors:

@@ -87,7 +87,7 @@ COUNTS = {
     "claims": ("at_stake_sat", "fees_sat", "lost_sat", "oracle_fees_sat", "oracle_lost_sat", "lnd_model_fees_sat", "lnd_model_lost_sat", "eclair_model_fees_sat", "eclair_model_lost_sat"),
     "bitcoind": ("failed_calls", "failovers"),
     "ping": ("answered", "late", "wrong"),
-    "swarm": ("lost", "refused", "errors", "warnings", "churn_skipped"),
+    "swarm": ("lost", "refused", "errors", "warnings", "churned", "churn_skipped"),
     "sync": ("incomplete", "messages", "bytes"),
     "storm": ("fresh", "duplicate", "invalid", "held"),
     "onion_messages": ("sent", "held", "received"),

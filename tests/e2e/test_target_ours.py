@@ -83,5 +83,11 @@ def test_a_run_targets_an_already_running_node_of_ours(chain, node, tmp_path):
     result = json.loads(done.stdout.splitlines()[-1])
     assert (done.returncode, result["complaints"]) == (0, []), result["expectations"]
     assert all(check["holds"] for check in result["invariants"])
+    assert "did not start" in result["not_checked"]["both ends of every channel agree"]
+    assert result["invariants"][0] == {
+        "text": "every msat accounted for",
+        "holds": True,
+        "value": "at the simulated peers only",
+    }
     assert result["metrics"]["channels.closed"] >= 1
     assert "sesame" not in done.stdout

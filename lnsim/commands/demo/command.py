@@ -24,6 +24,7 @@ from lnsim.commands.view.panels import clock
 from lnsim.commands.view.scene import ProcessHealth
 from lnsim.process.api_client import CallFailed
 from lnsim.process.run_directory import NoDemoRunning, send_command
+from lnsim.report.result import CONSERVED
 from node.inputs.amounts import parse_sat
 from node.payment.request import onchain_address
 
@@ -186,6 +187,8 @@ def _tell(summary: dict[str, Any]) -> None:
     for violation in summary["complaints"]:
         typer.echo(f"  {violation}", err=True)
     words = "every msat accounted for" if invariants["msat_conserved"] else "MSAT NOT CONSERVED"
+    if invariants["msat_conserved"] and (reason := summary.get("not_checked", {}).get(CONSERVED)):
+        words = f"balances not checked ({reason})"
     typer.echo(
         f"{words}, HTLCs lost {invariants['htlcs_lost']}, channels lost {invariants['channels_closed']}, "
         f"processes left {invariants['processes_left']}"

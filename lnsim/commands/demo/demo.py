@@ -21,11 +21,11 @@ from lnsim.peers.foreign.bitcoind import version
 from lnsim.peers.foreign.driver import require
 from lnsim.process.api_client import CallFailed
 from lnsim.process.run_directory import Command, listen, make_run_directory, remove_run_directory
-from lnsim.report.result import RunResult
+from lnsim.report.result import CONSERVED, RunResult
 from lnsim.run.builder import NetworkBuilder
 from lnsim.run.checks.balances import BalanceSnapshot, htlcs_left, lost_channels
-from lnsim.run.checks.invariants import CONSERVED, ENDS_AGREE, Found
 from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.run.checks.needs import ENDS_AGREE, Found
 from lnsim.run.context import RunContext, WorkloadTasks
 from lnsim.run.runner import RunInvocation, ScenarioRun
 from lnsim.run.timing import ScenarioClock
@@ -360,6 +360,7 @@ class DemoRun(ScenarioRun):
                 "processes_left": self.stage.left_over(),
             },
             **({} if self._tor is None else {"tor": self._tor.summary()}),
+            "not_checked": result.not_checked,
             "complaints": [*result.complaints, *missed],
         }
 

@@ -5,7 +5,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
 
-import msgspec
 import typer
 from msgspec.structs import replace
 from rich.console import Console
@@ -145,7 +144,7 @@ def _replay(source: ScenarioSource, *, json: bool, has_options: bool) -> None:
 
 def _print(result: RunResult, asked: Sequence[str], report: Path | None, *, json: bool) -> None:
     if json:
-        typer.echo(msgspec.json.encode(result).decode())
+        typer.echo(reports.to_json(result).decode(), nl=False)
         return
     Console().print(verdict.render(result), crop=False)
     for name in (each for each in asked if each in result.metrics):

@@ -128,6 +128,7 @@ class LocalSwarm:
             for _ in range(due):
                 if self._crowd.replace_one():
                     replaced += 1
+                    self._recorder.count("swarm.churned")
                 else:
                     self._recorder.count("swarm.churn_skipped")
         return {"replaced": replaced}

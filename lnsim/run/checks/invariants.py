@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 from lnsim.process.api_client import CallableNode, CallFailed, calls
 from lnsim.process.waiting import wait_until
-from lnsim.report.result import Check
+from lnsim.report.result import CONSERVED, Check
 from lnsim.run.checks.balances import (
     MAX_LEFT_SAT,
     MAX_ROUNDING_MSAT,
@@ -19,6 +19,18 @@ from lnsim.run.checks.balances import (
     unexplained,
 )
 from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.run.checks.needs import (
+    AGREEMENT,
+    CLAIMED,
+    ENDS_AGREE,
+    GRAPHS_AGREE,
+    INVOICES_KEPT,
+    NONE_PENDING,
+    STILL_OPEN,
+    Found,
+    judged,
+    unmet_needs,
+)
 from lnsim.scenario.model import OURS, Scenario
 from lnsim.scenario.stage import Stage
 from lnsim.scenario.workloads import HUB, FeeSpike
@@ -31,13 +43,9 @@ MAX_VIOLATIONS = 20
 MAX_PROMISES = 500  # the last invoices that are asked for
 USUAL_FEERATE_PER_KW = 2_500  # of a run's chain without spikes, and of channels that were opened on it
 CLAIM_WEIGHT = 1_103  # of an HTLC-success transaction with a coin that pays for it, and change
-# These two need a look into the processes, which only a world allows.
-AGREEMENT, NO_LEAK = "processes agree about sessions and gossip", "payments leave nothing behind"
-CONSERVED, ENDS_AGREE = "every msat accounted for", "both ends of every channel agree"
 NOT_AT_REST = "balances are not at rest, so nothing is known of them"
 
 T = TypeVar("T")
-Found = tuple[str, list[str]]
 MAX_SEARCHED = 1_000  # newest payments of a node, and forwards
 MAX_CLUES = 5
 
@@ -50,10 +58,10 @@ async def check(
     given_up: int,
     *more: Found,
 ) -> tuple[list[Check], list[str]]:
-    """Each invariant, whether it held, and any violation in words. `more`: those checked earlier."""
+    """The invariants that could be checked, and any violation in words. `more`: those checked earlier."""
     at_rest: list[Found] = [
         (ENDS_AGREE, list(disagreements(after.channels))),
-        ("no HTLC left over, no payment without an end", list(_pending(after, given_up))),
+        (NONE_PENDING, list(_pending(after, given_up))),
     ]
     if ledger.recoverable_msat is not None:
         # HTLCs in flight, invoices and history may be lost with the database; the settled balance may not
@@ -67,16 +75,16 @@ async def check(
                 [*lost, *(await mismatched_payments(ledger) if lost and not after.complaints else ())],
             ),
             *at_rest,
-            ("no forward paid without its claim", list(_unclaimed(stage.scenario, ledger))),
-            ("no channel closed that nobody asked to close", list(_closed(before, after, ledger))),
-            ("graphs agree", await _graphs(stage, len(ledger.closed))),
+            (CLAIMED, list(_unclaimed(stage.scenario, ledger))),
+            (STILL_OPEN, list(_closed(before, after, ledger))),
+            (GRAPHS_AGREE, await _graphs(stage, len(ledger.closed))),
             (AGREEMENT, await _inside(stage)),
-            ("no invoice forgotten", [violation async for violation in lost_invoices(ledger)]),
+            (INVOICES_KEPT, [violation async for violation in lost_invoices(ledger)]),
             *more,
         ]
     violations = [violation for _, violations in found for violation in violations]
     violations.sort(key=NOT_AT_REST.__eq__)  # it only follows from the others
-    return [Check(text, not violations) for text, violations in found], violations[:MAX_VIOLATIONS]
+    return judged(found, unmet_needs(stage, ledger, before, after)), violations[:MAX_VIOLATIONS]
 
 
 def _unrecovered(before: BalanceSnapshot, after: BalanceSnapshot, ledger: ExpectedBalances) -> Iterator[str]:

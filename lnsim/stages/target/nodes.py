@@ -118,6 +118,7 @@ class RunningNodesRun(ScenarioRun):
         await self._workloads(self.context, timeline)
         self.phase = "checking"
         found = await all_of(*map(partial(self._reconcile, ledger), payers, before))
+        self._unmet = set()
         self._checks.append(
             Check(LISTS_AGREE, all(agrees for agrees, _ in found), ", ".join(text for _, text in found))
         )

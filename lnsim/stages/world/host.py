@@ -13,6 +13,7 @@ from lnsim.chain.fee_market import MarketFeerates
 from lnsim.chain.model import COIN
 from lnsim.chain.rpc.protocol import call
 from lnsim.process.api_client import CallFailed
+from lnsim.run.checks.needs import DECODABLE
 from lnsim.run.checks.oracle import OracleVerdict, judge
 from lnsim.scenario.workloads import BACKEND, HUB
 from lnsim.stages.world.broadcasts import BroadcastChecker
@@ -245,7 +246,7 @@ class WorldHost:
 
     def findings(self) -> list[tuple[str, list[str]]]:
         found = [
-            ("payers can decode every failure", self._undecodable),
+            (DECODABLE, self._undecodable),
             ("no wallet UTXO stays locked or lost", list(self._unspendable())),
             ("on-chain fees are justified by stake, estimates and deadlines", self.broadcasts.overpaid),
         ]

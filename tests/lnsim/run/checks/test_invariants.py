@@ -5,9 +5,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from lnsim.report.result import CONSERVED
 from lnsim.run.checks import balances
-from lnsim.run.checks.invariants import CONSERVED, ENDS_AGREE, check
+from lnsim.run.checks.invariants import check
 from lnsim.run.checks.ledger import ExpectedBalances
+from lnsim.run.checks.needs import ENDS_AGREE
 from lnsim.scenario.model import Scenario
 
 CAPACITY_SAT = 10
