@@ -1,7 +1,6 @@
 """The embedded chain's mempool acceptance: Bitcoin Core's checks, in Core's order.
 
-Where Core 28 to 31 differ, the strictest rule applies, so every version accepts what is accepted here. The one
-exception is ephemeral dust, which Core 28 lacks.
+Where Core 28 to 31 differ, the mempool's `policy` decides.
 """
 
 from collections.abc import Callable, Sequence
@@ -61,7 +60,8 @@ class MempoolAcceptor:
         evicted = check_replacement(self.mempool, tx, found.fee_sat, found.vsize, conflicts)
         check_ancestor_limits(self.mempool, tx, evicted)
         check_cluster(self.mempool, [found.member], evicted)
-        if evicted and not improves_diagram(self.mempool, [found.member], evicted):
+        needs_diagram = evicted and self.mempool.policy.has_cluster_rules
+        if needs_diagram and not improves_diagram(self.mempool, [found.member], evicted):
             raise ValidationRejected("replacement-failed", NO_BETTER_DIAGRAM, wants_fee=True)
         self.check_dust_spent(tx)
         self.check_room(found.vsize)
@@ -75,9 +75,11 @@ class MempoolAcceptor:
 
         `package`: accompanying parents.
         """
-        ledger = self.ledger
+        ledger, policy = self.ledger, self.mempool.policy
         check_shape(tx)
         check_standard(tx)
+        if not policy.relays_ephemeral_dust and dust_outputs(tx):
+            raise ValidationRejected("dust")
         tip = ledger.tip
         if not is_final(tx, tip.height + 1, tip.median_time_s):
             raise ValidationRejected("non-final")
@@ -92,9 +94,8 @@ class MempoolAcceptor:
         found = MempoolCandidate(tx, fee_sat, coins, check_sigops(tx, coins))
         if fee_sat and dust_outputs(tx):  # a miner could take it alone, and leave the dust in the UTXO set
             raise ValidationRejected("dust", "tx with dust output must be 0-fee")
-        if (
-            tx.version != TRUC and not was_mined
-        ):  # not even with a child that pays: that one might be replaced
+        # not even with a child that pays: that one might be replaced
+        if policy.has_ancestor_rules and tx.version != TRUC and not was_mined:
             _check_fee("min relay fee not met", fee_sat, found.vsize, MIN_RELAY_SAT_PER_KVB)
         return found
 

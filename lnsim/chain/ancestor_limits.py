@@ -21,6 +21,8 @@ def check_ancestor_limits(
     package: Sequence[ChainTransaction] = (),
 ) -> None:
     """Raises ValidationRejected beyond Core's ancestor and descendant limits. `package` enters with `tx`."""
+    if not mempool.policy.has_ancestor_rules:
+        return
     ancestors = mempool.ancestors(tx)
     for member in package:
         ancestors |= mempool.ancestors(member)

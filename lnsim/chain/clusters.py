@@ -1,4 +1,4 @@
-"""The cluster mempool rules of Bitcoin Core 31, where they reject what earlier versions accept."""
+"""The cluster mempool rules of Bitcoin Core 31."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from fractions import Fraction
@@ -22,10 +22,16 @@ class ClusterTransaction(Struct, frozen=True):
 
 def check_cluster(mempool: RegtestMempool, added: Sequence[ClusterTransaction], evicted: set[bytes]) -> None:
     """Check the cluster limits, which count all connected transactions and not only ancestors and descendants."""
+    if not mempool.policy.has_cluster_rules:
+        return
     joined = _connected(mempool, _parents(mempool, added), evicted)
     vsize = mempool.fees_and_vsize(joined)[1] + sum(each.vsize for each in added)
     if len(joined) + len(added) > MAX_CLUSTER or vsize > MAX_CLUSTER_VSIZE:
         raise ValidationRejected("too-large-cluster")
+
+
+def count_clusters(mempool: RegtestMempool, txids: set[bytes]) -> int:
+    return len({min(_connected(mempool, [txid], set())) for txid in txids})
 
 
 def improves_diagram(

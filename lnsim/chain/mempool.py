@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from msgspec import Struct
 
 from lnsim.chain.model import ChainUtxo, Outpoint
+from lnsim.chain.policy import STRICTEST
 from lnsim.chain.sigops import charged_vsize
 from node.bitcoin.block import ChainTransaction
 
@@ -29,6 +30,7 @@ class RegtestMempool:
         self.entries: dict[bytes, PoolEntry] = {}
         self.spenders: dict[Outpoint, bytes] = {}
         self.wtxids: dict[bytes, bytes] = {}
+        self.policy = STRICTEST
         self.vsize = 0
         self.min_sat_per_kvb = 0  # Core raises it where the mempool is full; here a test does
         self.sequence = 0

@@ -62,7 +62,8 @@ def submit_package(
     if any(tx.txid not in parents for tx in txs[:-1]) or _parents_are_related(txs):
         raise ValidationRejected("package-not-child-with-parents")
     check_package(txs)
-    _check_coins(gate, txs)
+    if gate.mempool.policy.package_needs_all_parents:
+        _check_coins(gate, txs)
     entered: list[PoolEntry] = []
     left: list[PoolEntry] = []
     waiting: list[ChainTransaction] = []
@@ -156,7 +157,7 @@ def _evicted(gate: MempoolAcceptor, found: list[MempoolCandidate], fee_sat: int,
         raise ValidationRejected("package RBF failed: package must be 1-parent-1-child")
     for txid in sorted(conflicts):  # before Core 31, diagrams are compared only for a parent with one child
         family = {txid} | mempool.ancestors(mempool.entries[txid].tx)
-        if len(mempool.with_descendants(family)) > 2:
+        if mempool.policy.has_ancestor_rules and len(mempool.with_descendants(family)) > 2:
             raise ValidationRejected(f"package RBF failed: {txid[::-1].hex()} is in a cluster of more than 2")
     name = child.txid[::-1].hex()
     try:

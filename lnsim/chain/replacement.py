@@ -1,5 +1,6 @@
-"""The RBF rules: BIP 125 without opt-in (full RBF)."""
+"""The RBF rules: BIP 125 without opt-in (full RBF). Core 31 keeps only the rules on total fees and on the count."""
 
+from lnsim.chain.clusters import count_clusters
 from lnsim.chain.consensus import btc
 from lnsim.chain.mempool import RegtestMempool
 from lnsim.chain.model import ValidationRejected
@@ -21,16 +22,16 @@ def check_replacement(
         raise ValidationRejected(
             "bad-txns-spends-conflicting-tx", f"{name} spends conflicting transaction {spent}"
         )
-    for txid in sorted(conflicts):
+    is_bip125 = mempool.policy.has_ancestor_rules
+    for txid in sorted(conflicts) if is_bip125 else ():
         _check_feerate(name, fee_sat, vsize, mempool, txid)
     evicted = mempool.with_descendants(conflicts)
-    if len(evicted) > MAX_REPLACED:
+    count = len(evicted) if is_bip125 else count_clusters(mempool, conflicts)
+    if count > MAX_REPLACED:
         detail = f"rejecting replacement {name}; too many potential replacements"
-        raise ValidationRejected(
-            "too many potential replacements", f"{detail} ({len(evicted)} > {MAX_REPLACED})"
-        )
+        raise ValidationRejected("too many potential replacements", f"{detail} ({count} > {MAX_REPLACED})")
     known = {i.txid for txid in conflicts for i in mempool.entries[txid].tx.inputs}
-    if mempool.parents(tx) - known:
+    if is_bip125 and mempool.parents(tx) - known:
         raise ValidationRejected(
             "replacement-adds-unconfirmed",
             f"replacement {name} adds unconfirmed input, idx {_new(tx, known)}",

@@ -11,9 +11,7 @@ from lnsim.chain.rpc.values import block_of, hash_of, outpoint_of, show
 from lnsim.chain.template import REGTEST_BITS, REGTEST_TARGET
 from lnsim.chain.zmq_publisher import HIGH_WATER_MARK
 
-VERSION = 310000  # the release whose RPC this follows
 PROTOCOL_VERSION = 70016
-SUBVERSION = "/Satoshi:31.0.0(embedded chain)/"
 # Since release 31 taproot is no deployment of its own any more, but a rule from the first block on.
 ALWAYS_CHECKED = ("P2SH", "WITNESS", "TAPROOT")
 BURIED = {  # deployment: the height from which regtest has it, and the flag that enforces it
@@ -127,9 +125,10 @@ def reconsiderblock(session: RpcContext, blockhash: str) -> Any:
 
 @method
 def getnetworkinfo(session: RpcContext) -> Any:
+    version = session.chain.mempool.policy.version
     return {
-        "version": VERSION,
-        "subversion": SUBVERSION,
+        "version": version * 10_000,
+        "subversion": f"/Satoshi:{version}.0.0(embedded chain)/",
         "protocolversion": PROTOCOL_VERSION,
         "localrelay": True,
         "networkactive": False,

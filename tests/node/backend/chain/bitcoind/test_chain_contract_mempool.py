@@ -10,6 +10,7 @@ import pytest
 from contract_kit import ANYONES, ELSEWHERE, NO_SUCH_HASH, Tx, Utxo, confirmed, mempool, refused, send, spend
 from ledgers import sat
 
+from lnsim.chain.policy import CORE_POLICIES, STRICTEST
 from node.bitcoin.scripts import PAY_TO_ANCHOR
 from node.bitcoin.transaction import TxOut
 
@@ -17,9 +18,18 @@ ANCHOR = [TxOut(330, ANYONES)]
 VSIZE = 96  # of `spend` with one input and one output
 
 
-@pytest.fixture
-def ledger(shared_ledger):
-    return shared_ledger
+@pytest.fixture(params=[None, 29, 30, 31])
+def ledger(shared_ledger, request):
+    """The embedded chain also with one release's policy, which must then answer as that release does."""
+    if request.param is None:
+        yield shared_ledger
+        return
+    if shared_ledger.version is not None:
+        pytest.skip("Bitcoin Core has only its own policy")
+    pool = shared_ledger.node.chain.mempool
+    pool.policy, shared_ledger.version = CORE_POLICIES[request.param], request.param
+    yield shared_ledger
+    pool.policy, shared_ledger.version = STRICTEST, None
 
 
 @pytest.fixture
@@ -182,6 +192,14 @@ def test_a_large_child_of_the_first_anchor_pins_the_second_since_31(ledger, coin
     pin = send(ledger, spend(commitment[25], fee=110_000, first=ANCHOR * 2_319))
     assert 100_900 < commitment.vsize + pin.vsize <= 101_000
     with refused(-26, "too-large-cluster") if refuses(ledger, since=31) else nullcontext():
+        send(ledger, spend(commitment[0], coins[1]))
+
+
+def test_63_descendants_of_one_anchor_keep_the_other_unspent_since_31(ledger, coins):
+    commitment = send(ledger, spend(coins[0], first=ANCHOR))
+    has_carve_out = refuses(ledger, before=31)
+    descend(ledger, commitment[1], 24 if has_carve_out else 63)
+    with nullcontext() if has_carve_out else refused(-26, "too-large-cluster"):
         send(ledger, spend(commitment[0], coins[1]))
 
 
