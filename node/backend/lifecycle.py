@@ -105,6 +105,7 @@ def _observers(node: Node) -> tuple[LifecycleHooks, ...]:
     """The parts that measure and time the others."""
     uptime = node.uptime
     return (
+        LifecycleHooks(timers={BEAT: node.revocation_audit.on_tick}),
         LifecycleHooks(node.segments.load, timers={BEAT: node.segments.on_tick}),
         LifecycleHooks(
             timers={BEAT: lambda: node.graph_ages.sample(node.runtime.monotonic(), node.graph.sequence)}

@@ -19,6 +19,7 @@ from node.backend.chain.wallet.migration import WalletMigrator
 from node.backend.chain.watch.chain_watcher import ChainNotifications
 from node.backend.channels.channels import ChannelRegistry
 from node.backend.channels.openings import ChannelOpener
+from node.backend.channels.revocation_log_audit import RevocationLogAudit
 from node.backend.channels.revocation_log_pruner import RevocationLogPruner
 from node.backend.graph.announcer import Announcer
 from node.backend.graph.graph_ages import GraphLagTracker
@@ -162,6 +163,7 @@ class Node:
         )
         self.circuits = CircuitMap(self.journal)
         self.revocation_pruner = RevocationLogPruner(self.journal)
+        self.revocation_audit = RevocationLogAudit(self.runtime, self.store, self.channels)
 
     def _build_chain(self, seed: bytes, hints: ChainNotifications | None, *, is_new_seed: bool) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config

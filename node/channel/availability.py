@@ -24,7 +24,7 @@ def availability(channel: Channel, offline_s: float) -> Availability:
     """`offline_s`: for how long it `is_offline`."""
     if channel.is_usable:
         return Availability.BACK_SOON if channel.is_paused else Availability.USABLE
-    if _has_disowned_splice(channel):
+    if channel.revocations.has_log_gap or _has_disowned_splice(channel):
         return Availability.GONE
     is_expected = is_offline(channel) and channel.spent is None and offline_s <= GONE_AFTER_S
     return Availability.BACK_SOON if is_expected else Availability.GONE

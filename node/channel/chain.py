@@ -91,7 +91,7 @@ def funding_double_spent(ch: Channel) -> tuple[Channel, Effects]:
 
 
 def close_unfunded(ch: Channel, reason: str) -> tuple[Channel, Effects]:
-    """Close the channel but keep its row, or a backup that names it would look like data loss."""
+    """Close the channel but keep its row, so that no backup recovers it."""
     if ch.phase in OPENING or ch.phase in {ChannelLifecycle.CLOSED, ChannelLifecycle.FORGOTTEN} or ch.depth:
         return ch, ()
     sends = () if ch.link is PeerConnectivity.OFFLINE else (SendMessage(error(ch, reason)),)

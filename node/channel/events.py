@@ -269,6 +269,12 @@ class RevocationLogLoaded(Struct, frozen=True):
     commitment: bytes = b""
 
 
+class RevocationLogChecked(Struct, frozen=True):
+    """The stored revocation log was compared with the channel."""
+
+    has_gap: bool
+
+
 class DatabaseRestored(Struct, frozen=True):
     """The database is an older copy. Our commitment may be revoked until the peer confirms it."""
 
@@ -303,7 +309,9 @@ FundingEvent = (
     | FundingUnspent
 )
 ChainEvent = FundingEvent | NewBlock
-ForceCloseEvent = OutputSpent | OutputUnspent | HtlcFailedUpstream | RevocationLogLoaded
+ForceCloseEvent = (
+    OutputSpent | OutputUnspent | HtlcFailedUpstream | RevocationLogLoaded | RevocationLogChecked
+)
 SpliceCommand = (
     StartSplice
     | AbandonSplice
@@ -347,6 +355,7 @@ ChannelInput = (
     | OutputSpent
     | OutputUnspent
     | RevocationLogLoaded
+    | RevocationLogChecked
     | DatabaseRestored
     | FundingRecovered
     | SharedTxDoubleSpent

@@ -425,6 +425,9 @@ class Revocations(Struct, frozen=True, gc=False):
     point: bytes = field(default=b"", name="remote_point")  # of remote_commit
     next_point: bytes = field(default=b"", name="remote_next_point")
     shachain: Shachain = Shachain()
+    log_checksum: int = 0  # of the revocation log's rows
+    checksum_since: int | None = None  # the first commitment that it covers; releases before 0.6.0 kept none
+    has_log_gap: bool = False
 
 
 class ReadyState(Struct, frozen=True, gc=False):
@@ -603,6 +606,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
             and self.link is PeerConnectivity.ONLINE
             and self.has_live_funding
             and not self.is_stalled
+            and not self.revocations.has_log_gap
         )
 
     @property

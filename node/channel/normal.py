@@ -134,6 +134,7 @@ def receive_add(
     # bolt2.shutdown.our_refusal, bolt2.dust.received
     if (
         ch.closing is not None
+        or ch.revocations.has_log_gap
         or dips_into_reserve
         or (not ch.is_opener and (ch.is_funding_overdue or limits.rests_on_lost_trust(ch, policy)))
         or limits.is_feerate_too_low(ch, policy)

@@ -142,6 +142,10 @@ def receive_revoke_and_ack(ch: Channel, message: bolt2.RevokeAndAck) -> tuple[Ch
     if not secp.is_valid_point(message.next_per_commitment_point):
         raise PeerFault("next_per_commitment_point is no point")
     after, effects = advance(ch, CommitmentStep.THEY_REVOKE)
+    checksum, since = ch.revocations.log_checksum, ch.revocations.checksum_since
+    if gone := revoked.leaving(ch):
+        row = min(each.first for each in gone), old.number, revoked.encode(gone)
+        checksum, effects = revoked.checksum(checksum, *row), (StoreRevocationLog(*row), *effects)
     after = replace(
         after,
         remote_commit=ch.remote_next,
@@ -150,10 +154,10 @@ def receive_revoke_and_ack(ch: Channel, message: bolt2.RevokeAndAck) -> tuple[Ch
             point=ch.revocations.next_point,
             next_point=message.next_per_commitment_point,
             shachain=ch.revocations.shachain.insert(FIRST_INDEX - old.number, secret),
+            log_checksum=checksum,
+            checksum_since=old.number if since is None else since,
+            has_log_gap=ch.revocations.has_log_gap,
         ),
         spent=ch.spent and replace(ch.spent, kind=AFTER_REVOCATION.get(ch.spent.kind, ch.spent.kind)),
     )
-    if gone := revoked.leaving(ch):
-        first = min(each.first for each in gone)
-        effects = (StoreRevocationLog(first, old.number, revoked.encode(gone)), *effects)
     return after, (StoreChannel(), *effects)

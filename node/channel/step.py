@@ -237,6 +237,8 @@ def _on_force_close_event(
             return spends.note_failed_upstream(ch, htlc_id)
         case events.RevocationLogLoaded(gone, commitment):
             return spends.revoked_found(ch, gone, commitment)
+        case events.RevocationLogChecked(has_gap):
+            return spends.note_log_gap(ch, has_gap=has_gap)
 
 
 def _chain(

@@ -8,6 +8,7 @@ from node.backend.api.cause_alarms import ChainUnreachable, cause_alarms
 from node.backend.api.member_alarms import member_alarms
 from node.backend.api.network_alarms import network_alarms
 from node.backend.api.offer_alarms import offer_alarms
+from node.backend.api.penalty_alarms import penalty_alarms
 from node.backend.api.tower_alarms import tower_alarms
 from node.backend.api.wait_alarms import wait_alarms
 from node.backend.api.wallet_alarms import reserve_remedy, wallet_alarms
@@ -44,6 +45,7 @@ def raised_alarms(node: Node) -> Iterator[Alarm]:
     yield from _unreadable_chain(node)
     yield from _wallet(node)
     yield from _closes(node)
+    yield from penalty_alarms(node)
     yield from _zero_conf(node)
     yield from _lsp(node)
     yield from offer_alarms(node)

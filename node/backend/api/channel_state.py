@@ -26,6 +26,8 @@ def channel_status(ch: Channel) -> str:
 
 
 def _absence(ch: Channel) -> str:
+    if ch.revocations.has_log_gap:
+        return "gap in the revocation log"
     if ch.link is PeerConnectivity.ONLINE and ch.is_stalled:
         return "stalled by a splice"
     return "reestablishing" if ch.link is PeerConnectivity.SYNCING else "peer offline"

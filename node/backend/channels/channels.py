@@ -13,6 +13,7 @@ from typing import Protocol, assert_never
 
 from msgspec.structs import replace
 
+from node.backend.channels.closed_ids import ClosedChannelIds
 from node.backend.channels.outpoint_index import Outpoint, OutpointIndex
 from node.backend.channels.pacer import SigningPacer
 from node.backend.link.session import Session
@@ -21,6 +22,7 @@ from node.backend.store.store import Statements, Store
 from node.backend.store.tables import (
     CHANNELS,
     CLOSED,
+    DELETE_UNFUNDED_CHANNEL,
     LIVE_CHANNELS,
     PUBLISHES,
     REVOCATION_LOG,
@@ -34,6 +36,7 @@ from node.channel import events as ev
 from node.channel.availability import Availability, availability, is_offline
 from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity, decode, encode
 from node.channel.parameters import ChannelAcceptanceLimits
+from node.channel.retention import RETIRED, may_retire
 from node.channel.step import step, unprocessed_htlcs
 from node.crypto.derivation import ChannelKeys, keys_with, random_key_index
 from node.runtime import logs
@@ -57,6 +60,9 @@ RareEffect = (
     | fx.DataLossDetected
     | fx.ChannelFullyClosed
 )
+
+# All that a forgotten channel may still do: its id may be another channel's by now.
+LATE_EFFECTS = fx.CommandReply, fx.ReleaseFunding, fx.ReleaseContribution
 
 # channels per transaction: with a few HTLCs each, they block the event loop for about 30 ms
 MAX_SIGNING = 64
@@ -200,7 +206,9 @@ class ChannelRegistry:
         self.moved: dict[ChannelId, None] = {}
         self.quiescent: dict[ChannelRecord, float] = {}  # since when, by the journal's clock
         self.has_been_usable = False  # any channel, since the start
+        self.with_log_gap: dict[ChannelId, None] = {}
         self._outpoints = OutpointIndex()
+        self._closed_ids = ClosedChannelIds()
         # set while there are watchtowers; it gets the channel's value before the peer's revocation
         self.on_revoked: Callable[[ChannelRecord, Channel], None] | None = None
         self._to_sign: dict[ChannelRecord, None] = {}
@@ -215,6 +223,7 @@ class ChannelRegistry:
 
     def load(self, store: Store) -> None:
         """Load the stored channels. Each is offline until its peer reconnects."""
+        self._closed_ids = ClosedChannelIds(row.channel_id for row in CLOSED.all.read(store))
         for row in LIVE_CHANNELS.read(store):
             channel = decode(row.data)
             keys = self.keys(row.key_index, channel.remote_node_id)
@@ -285,6 +294,10 @@ class ChannelRegistry:
         self._interpret(record, effects)
         return record
 
+    def is_id_taken(self, channel_id: ChannelId) -> bool:
+        """An id belongs to one channel for as long as any row has it."""
+        return channel_id in self.by_id or channel_id in self._closed_ids
+
     def of_peer(self, node_id: NodeId) -> list[ChannelRecord]:
         return list(self.by_peer.get(node_id, {}).values())
 
@@ -328,6 +341,14 @@ class ChannelRegistry:
         """Advance a channel by one event; its effects are queued, and returned for the caller to look at."""
         before = record.channel
         after, effects = step(before, event, record.keys, self._policy(record, event))
+        if before.phase is ChannelLifecycle.FORGOTTEN:
+            after, effects = before, tuple(each for each in effects if isinstance(each, LATE_EFFECTS))
+        elif (
+            after.phase is not before.phase
+            and after.phase in RETIRED
+            and not may_retire(before, event, after, record.keys, self.policy.close_depth)
+        ):
+            raise AssertionError("a channel ends only on the chain's evidence")
         if after.channel_id != before.channel_id and self._is_taken(after):
             # security: two channels never share an id or a funding output, so the step is discarded
             return self.apply(record, ev.AbandonOpening("this funding output is in use"))
@@ -339,6 +360,7 @@ class ChannelRegistry:
             before.phase is not after.phase
             or before.spent is not after.spent
             or before.funding is not after.funding
+            or before.revocations.has_log_gap is not after.revocations.has_log_gap
         )
         # a removed channel stays removed, whatever events it still gets
         if is_moved and after.channel_id in self.by_id:
@@ -360,7 +382,7 @@ class ChannelRegistry:
         return effects
 
     def _is_taken(self, opened: Channel) -> bool:
-        return opened.channel_id in self.by_id or any(map(self._outpoints.at, opened.funding_outpoints))
+        return self.is_id_taken(opened.channel_id) or any(map(self._outpoints.at, opened.funding_outpoints))
 
     def _note_absence(self, record: ChannelRecord, before: Channel) -> None:
         self.has_been_usable |= record.channel.is_usable
@@ -455,7 +477,8 @@ class ChannelRegistry:
         handler, journal = self.delivery, self._journal
         match effect:
             case fx.StoreChannel():
-                journal.store(record)
+                if record.channel.phase is not ChannelLifecycle.FORGOTTEN:
+                    journal.store(record)
             case fx.SendMessage(message):
                 session = handler.session_of(record.node_id)
                 if session is not None:
@@ -481,11 +504,8 @@ class ChannelRegistry:
                 journal.write(REVOCATION_LOG.put, *RevocationLogRow(channel_id, last, first, data))
             case fx.AssignChannelId():
                 self._identify(record, effect)
-            case fx.ForgetChannel():
-                self._leave(record)
-                journal.discard(record)
-                journal.write(CHANNELS.delete, channel_id)
-                self.tell(partial(handler.closed, record, "forgotten"))
+            case fx.ForgetChannel() | fx.ChannelFullyClosed():
+                self._retire(record)
             case fx.DisconnectPeer(reason):
                 journal.send(partial(handler.end_session, record.node_id, reason))
             case fx.BuildFundingTx():
@@ -515,13 +535,26 @@ class ChannelRegistry:
                 if not was_known:
                     self.tell(self.mark_database_stale)
                     handler.data_lost()
-            case fx.ChannelFullyClosed():
-                self._leave(record)
-                journal.store(record)
-                journal.write(CLOSED.add, channel_id, record.node_id)
-                self.tell(partial(handler.closed, record, "closed"))
             case _:
                 assert_never(effect)
+
+    def _retire(self, record: ChannelRecord) -> None:
+        """The one place that gives up a channel's rows and watches. `apply` has checked the evidence."""
+        channel, journal = record.channel, self._journal
+        if channel.phase not in RETIRED:
+            raise AssertionError("a channel ends only on the chain's evidence")
+        if self.by_id.get(channel.channel_id) is not record:
+            return
+        self._leave(record)
+        if channel.phase is ChannelLifecycle.CLOSED:
+            self._closed_ids.add(channel.channel_id)
+            journal.store(record)
+            journal.write(CLOSED.add, channel.channel_id, record.node_id)
+        else:
+            journal.discard(record)
+            for sql in DELETE_UNFUNDED_CHANNEL:
+                journal.write(sql, record.key_index)
+        self.tell(partial(self.delivery.closed, record, channel.phase.value))
 
     def _run_splice(self, record: ChannelRecord, effect: fx.SpliceEffect) -> None:
         handler, channel = self.delivery, record.channel.channel_id.hex()
@@ -564,6 +597,10 @@ class ChannelRegistry:
             self.closing[channel.channel_id] = record
         else:
             self.closing.pop(channel.channel_id, None)
+        if channel.revocations.has_log_gap and channel.phase not in ENDED:
+            self.with_log_gap[channel.channel_id] = None
+        else:
+            self.with_log_gap.pop(channel.channel_id, None)
 
     def _leave(self, record: ChannelRecord) -> None:
         channel_id = record.channel.channel_id

@@ -154,7 +154,7 @@ class ChannelOpener:
     def check_incoming(self, session: Session, message: bolt2.OpenChannel | bolt2.OpenChannel2) -> None:
         """Raise Refused if the operator's rules, the node's state or the limits on pending channels forbid it."""
         # of any peer: permanent ids can be derived from the chain, and must not be taken over
-        if message.temporary_channel_id in self._channels.by_id:
+        if self._channels.is_id_taken(message.temporary_channel_id):
             raise Refused("this temporary_channel_id is in use")
         rules, announce = self._channels.policy.admission, bool(message.channel_flags & 1)
         if reason := rules.open_refusal(session.node_id, message.funding_satoshis, announce=announce):

@@ -575,6 +575,10 @@ REVOKED_OF_NUMBER = REVOKED.query("WHERE channel_id = ? AND commitment_number = 
 REVOCATION_LOG_OF_NUMBER = REVOCATION_LOG.query(
     "WHERE channel_id = ? AND last_number >= ? AND first_number <= ?"
 )
+REVOCATION_LOG_PAGE = REVOCATION_LOG.query(
+    "WHERE channel_id = ? AND last_number > ? AND last_number < ? ORDER BY last_number LIMIT ?"
+)
+FORWARDED_FROM_AFTER = FORWARDED.query("WHERE in_channel = ? AND number > ? ORDER BY number LIMIT ?")
 IDEMPOTENCY_ROW_OF_KEY = IDEMPOTENCY_KEYS.query("WHERE key = ?")
 INVOICE_OF_HASH = INVOICES.query("WHERE payment_hash = ?")
 OPEN_INVOICES = INVOICES.query(
@@ -606,9 +610,15 @@ DELETE_GOSSIP_OF_CHANNEL = "DELETE FROM gossip WHERE kind < 2 AND key BETWEEN ? 
 DELETE_OLD_IDEMPOTENCY_KEYS = "DELETE FROM asked WHERE begun_s < ?"
 DELETE_EXPIRED_ONIONS = "DELETE FROM seen_onions WHERE expiry_height < ?"
 DELETE_OLDEST_ONIONS = "DELETE FROM seen_onions WHERE expiry_height = ? AND number <= ?"
+# A peer chooses channel ids, so what a claim needs is deleted by our key index alone.
+_ID_OF_KEY_INDEX = "SELECT channel_id FROM channels WHERE key_index = ?"
 DELETE_REVOCATION_LOG = (
-    "DELETE FROM gone_htlcs WHERE channel_id = ? AND last_number < ?",
-    "DELETE FROM revoked WHERE channel_id = ? AND commitment_number < ?",
+    f"DELETE FROM gone_htlcs WHERE channel_id = ({_ID_OF_KEY_INDEX} AND closed = 1) AND last_number < ?",  # noqa: S608 - a constant
+    f"DELETE FROM revoked WHERE channel_id = ({_ID_OF_KEY_INDEX} AND closed = 1) AND commitment_number < ?",  # noqa: S608 - likewise
+)
+DELETE_UNFUNDED_CHANNEL = (
+    f"DELETE FROM gone_htlcs WHERE channel_id = ({_ID_OF_KEY_INDEX})",  # noqa: S608 - likewise
+    "DELETE FROM channels WHERE key_index = ?",
 )
 
 
@@ -623,7 +633,7 @@ FORWARDED_SKIPPED = FORWARDED.query("WHERE number > ? AND number < ? ORDER BY nu
 class RevocationLogExtentRow(NamedTuple):
     """The last commitment numbers that a closed channel still has in the revocation log."""
 
-    channel_id: ChannelId
+    key_index: int
     last_gone: int | None
     last_revoked: int | None
 
@@ -631,7 +641,7 @@ class RevocationLogExtentRow(NamedTuple):
 REVOCATION_LOG_EXTENTS = RowQuery(
     RevocationLogExtentRow,
     """
-SELECT channel_id,
+SELECT key_index,
     (SELECT MAX(last_number) FROM gone_htlcs WHERE gone_htlcs.channel_id = channels.channel_id),
     (SELECT MAX(commitment_number) FROM revoked WHERE revoked.channel_id = channels.channel_id)
 FROM channels WHERE closed = 1

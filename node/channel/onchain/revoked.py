@@ -4,13 +4,14 @@ Keys, delay and amounts follow from the channel and the transaction. Only the HT
 written once, when it leaves the peer's commitments, with the first and the last commitment that held it.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from zlib import crc32
 
 from msgspec import Struct
 from msgspec.msgpack import Decoder, Encoder
 
 from node.bitcoin.scripts import hash_in_script
-from node.channel.model import Channel, Htlc, RevokedHtlc, UpdateState
+from node.channel.model import SAT, Channel, Htlc, RevokedHtlc, UpdateState
 from node.crypto.hashes import ripemd160
 
 LEAVES = {
@@ -61,11 +62,35 @@ def encode(gone: tuple[RevocationLogEntry, ...]) -> bytes:
     return _ENCODER.encode(gone)
 
 
+def decode(data: bytes) -> tuple[RevocationLogEntry, ...]:
+    return _DECODER.decode(data)
+
+
+def checksum(previous: int, first_number: int, last_number: int, data: bytes) -> int:
+    """The log's checksum after one more row."""
+    return crc32(b"%d %d %b" % (first_number, last_number, data), previous)
+
+
+def lacks_entries(ch: Channel, logged: Mapping[bool, int], incoming_forwards: int) -> bool:
+    """Whether the accounts prove a gap in a log that has no checksum. A failed HTLC leaves no trace in them.
+
+    `logged` counts the entries, by whether we offered the HTLC.
+    """
+    dust_msat = ch.remote.dust_limit_sat * SAT
+    # a forward is booked at its preimage, and logged later
+    leaving_count = sum(htlc.resolution is not None for htlc in ch.received.values())
+    return (
+        logged[False] + leaving_count < incoming_forwards
+        or (not logged[False] and ch.totals.received_msat > ch.next_received_id * dust_msat)
+        or (not logged[True] and ch.totals.sent_msat > ch.next_offered_id * dust_msat)
+    )
+
+
 def htlcs_of_commitment(
     ch: Channel, number: int, gone: Iterable[bytes], commitment: bytes = b""
 ) -> tuple[RevokedHtlc, ...]:
     """The HTLCs of the peer's commitment `number`, from the log, the channel and release 0.1.0's row."""
-    found = [each.htlc for row in gone for each in _DECODER.decode(row) if each.first <= number]
+    found = [each.htlc for row in gone for each in decode(row) if each.first <= number]
     found += [
         _revoked_htlc(htlc, offered=offered)
         for htlcs, offered in ((ch.offered, True), (ch.received, False))

@@ -16,6 +16,7 @@ from node.channel.effects import (
     ReceivedHtlcRemoved,
     StoreChannel,
 )
+from node.channel.fundings import fundings
 from node.channel.model import (
     ENDED,
     Channel,
@@ -56,7 +57,7 @@ def watched_outputs(ch: Channel) -> dict[int, int]:
     spent = ch.spent
     if spent is None or spent.kind == "mutual" or ch.phase is ChannelLifecycle.CLOSED:
         return {}
-    anchors = {PAY_TO_ANCHOR, *(p2wsh(anchor(party.funding_pubkey)) for party in (ch.local, ch.remote))}
+    anchors = _anchor_scripts(ch)
     since_height = spent.height or ch.height
     return {
         index: spent.outputs.get(index, since_height)
@@ -64,6 +65,22 @@ def watched_outputs(ch: Channel) -> dict[int, int]:
         if output.script not in anchors
         and ch.height < spent.outputs.get(index, ch.height) + IRREVOCABLE_BLOCKS  # bolt5.general.watch
     }
+
+
+def _anchor_scripts(ch: Channel) -> set[bytes]:
+    """Of every funding, since the peer may change its key in a splice."""
+    pubkeys = ch.local.funding_pubkey, *filter(None, (each.remote_pubkey for each in fundings(ch)))
+    return {PAY_TO_ANCHOR, *(p2wsh(anchor(pubkey)) for pubkey in pubkeys)}
+
+
+def unexplained_sat(ch: Channel, spent: FundingSpend, ours: Collection[ClaimableOutput]) -> int:
+    """The unspent outputs of a revoked commitment that we have no script for, although all are due to us."""
+    if spent.kind != "revoked":
+        return 0
+    txid, anchors = spent.txid, _anchor_scripts(ch)
+    known = {*spent.outputs, *(claim.output_index for claim in ours if claim.txid == txid)}
+    indexed = enumerate(transaction.parse(spent.tx).outputs)
+    return sum(output.sat for index, output in indexed if index not in known and output.script not in anchors)
 
 
 def output_spent(ch: Channel, event: events.OutputSpent, keys: ChannelKeys) -> tuple[Channel, Effects]:
@@ -136,6 +153,10 @@ def revoked_found(ch: Channel, gone: Collection[bytes], commitment: bytes) -> tu
     return replace(ch, spent=replace(ch.spent, revoked_htlcs=htlcs)), (StoreChannel(),)
 
 
+def note_log_gap(ch: Channel, *, has_gap: bool) -> tuple[Channel, Effects]:
+    return replace(ch, revocations=replace(ch.revocations, has_log_gap=has_gap)), (StoreChannel(),)
+
+
 def _without(spent: FundingSpend, output_index: int) -> Iterator[SecondStageOutput]:
     return (each for each in spent.second if each.from_output != output_index)
 
@@ -175,7 +196,7 @@ def block(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
         return ch, (StoreChannel(), *told) if told else ()
     ours = outputs(ch, keys)
     ch, told = _report_failed(ch, _timed_out_htlcs(ch, spent, ours))
-    if not _is_over(ch, spent, ours):
+    if not is_resolved(ch, spent, ours):
         return ch, (StoreChannel(), *told) if told else ()
     # HTLCs that the chain did not resolve: no preimage can come any more
     ch, last = _report_failed(ch, _undecided_htlc_ids(ch))
@@ -262,7 +283,7 @@ def _timed_out_htlcs(ch: Channel, spent: FundingSpend, ours: Collection[Claimabl
             yield htlc_id
 
 
-def _is_over(ch: Channel, spent: FundingSpend, ours: Collection[ClaimableOutput]) -> bool:
+def is_resolved(ch: Channel, spent: FundingSpend, ours: Collection[ClaimableOutput]) -> bool:
     """Whether nothing is left to claim, and the last spend is too deep for a reorg."""
     second = [(each.height, each.spent_height) for each in spent.second]
     heights = [spent.height, *spent.outputs.values(), *(height for pair in second for height in pair)]
@@ -275,7 +296,7 @@ def _is_over(ch: Channel, spent: FundingSpend, ours: Collection[ClaimableOutput]
     least_sat = WORTH_CLAIMING_SAT if calm_blocks < SMALL_OUTPUT_WAIT_BLOCKS else SMALL_SAT
     # bolt5.general.resolve
     left = [each for each in ours if each.outpoint not in taken and each.sat >= least_sat]
-    return not left and calm_blocks >= IRREVOCABLE_BLOCKS
+    return not left and calm_blocks >= IRREVOCABLE_BLOCKS and not unexplained_sat(ch, spent, ours)
 
 
 def preimages(tx: transaction.Transaction) -> dict[tuple[bytes, int], bytes]:

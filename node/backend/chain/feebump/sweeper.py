@@ -234,6 +234,8 @@ class Sweeper:
             except Refused as error:  # the rest of the channel does not wait for it
                 log.warning("not_looked_up", channel=channel_id.hex(), error=str(error))
                 continue
+            if breach_awaiting_log(record.channel) != number:  # a reorg has replaced it meanwhile
+                continue
             self.breaches += 1  # counted once, however often the lookup was retried
             self._channels.apply(record, ev.RevocationLogLoaded(gone, *old))
 
