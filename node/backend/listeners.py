@@ -130,6 +130,7 @@ class ChannelListener:
         self._backups.pause()
 
     def on_database_stale(self) -> None:
+        self._backups.note_rollback()
         self._offers.refunding.mark_database_stale()
         self._wallets.distrust()
         self._towers.distrust()

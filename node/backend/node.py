@@ -331,7 +331,6 @@ class Node:
         self.recovery = ChannelRecovery(
             runtime,
             journal,
-            self.store,
             channels,
             self.dialler,
             self.chain,

@@ -61,10 +61,11 @@ class ChannelBackup(Struct, frozen=True, array_like=True):
         return ChannelId(self.stored_id) or channel_id_of(self.funding_txid, self.output_index)
 
 
-class StaticBackup(Struct, frozen=True, array_like=True):
+class StaticBackup(Struct, frozen=True, array_like=True, omit_defaults=True):
     version: int
     height: int  # of the chain when it was made; a close that we had not found yet may be in any block below
     channels: tuple[ChannelBackup, ...]
+    sequence: int = 0  # counted by the database that sealed it; 0 before release 0.6.0
 
 
 _ENCODER = Encoder()
@@ -206,12 +207,14 @@ def needs_peer(ch: Channel) -> bool:
 # encrypted forms
 
 
-def pack(secret: bytes, height: int, channels: Sequence[ChannelBackup]) -> bytes:
+def pack(secret: bytes, height: int, channels: Sequence[ChannelBackup], sequence: int = 0) -> bytes:
     """Encrypt all channels, for a backup file."""
-    return seal(secret, _plain(height, channels))
+    return seal(secret, _plain(height, channels, sequence))
 
 
-def pack_for_peer(secret: bytes, height: int, channels: Sequence[ChannelBackup], node_id: NodeId) -> bytes:
+def pack_for_peer(
+    secret: bytes, height: int, channels: Sequence[ChannelBackup], node_id: NodeId, sequence: int = 0
+) -> bytes:
     """Encrypt for peer_storage (BOLT 1), padded to a fixed size. `channels` is sorted by peer.
 
     If not all channels fit, each peer gets its own and those that follow in the order, so each recovered blob
@@ -220,15 +223,15 @@ def pack_for_peer(secret: bytes, height: int, channels: Sequence[ChannelBackup],
     first = bisect_left(channels, node_id, key=attrgetter("node_id"))
     ring = [*channels[first : first + MAX_IN_BLOB], *channels[:first]][:MAX_IN_BLOB]
     room = MAX_BLOB_SIZE - SEAL_SIZE
-    data = _plain(height, ring)
+    data = _plain(height, ring, sequence)
     while len(data) > room:
         ring = ring[: len(ring) * room // len(data)]
-        data = _plain(height, ring)
+        data = _plain(height, ring, sequence)
     return seal(secret, data.ljust(room, b"\0"))  # bolt1.peer_storage.our_size
 
 
-def _plain(height: int, channels: Sequence[ChannelBackup]) -> bytes:
-    data = _ENCODER.encode(StaticBackup(VERSION, height, tuple(channels)))
+def _plain(height: int, channels: Sequence[ChannelBackup], sequence: int) -> bytes:
+    data = _ENCODER.encode(StaticBackup(VERSION, height, tuple(channels), sequence))
     return len(data).to_bytes(LENGTH_SIZE, "big") + data
 
 

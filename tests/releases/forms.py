@@ -22,6 +22,7 @@ from node.backend.offers.refunding import OwnRefund
 from node.backend.payments.mission_control import Stored
 from node.backend.payments.receiving import InvoiceRecord
 from node.backend.peers.uptime import ChannelSpan
+from node.backend.recovery.backup_sequence import SealedSequences
 from node.backend.store.store import SCHEMA
 from node.backend.towers.records import SessionRecord, TowerRecord
 from node.channel.model import STORED_FORM
@@ -53,6 +54,7 @@ STORED = {
     "channel_uptime": ChannelSpan,
     "meta": UtxoLockRecord,
     "meta wallet_address": LastWalletAddress,
+    "meta backup_sequence": SealedSequences,
     "meta leases": UtxoLease,
     "meta fee_bump_inputs": BumpInput,
     "meta shared_transactions": SignedSharedTx,

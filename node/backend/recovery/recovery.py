@@ -4,8 +4,7 @@ Their peers are asked to force close, and our balance is swept as for any other 
 commitment, since we have none.
 """
 
-import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -13,11 +12,10 @@ from node.backend.chain.chain_service import ChainService
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.link.session import Session
 from node.backend.peers.dialler import Dialler
+from node.backend.recovery.backup_sequence import BackupOrigin
 from node.backend.recovery.peer_storage import PeerStorageServer
 from node.backend.recovery.static_backups import StaticBackupWriter, read_backup
 from node.backend.store.journal import Journal
-from node.backend.store.store import Store, StoreUnavailable
-from node.backend.store.tables import CHANNEL_OF_ID
 from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import OPENING, ChannelLifecycle
@@ -38,8 +36,6 @@ from node.runtime.runtime import Runtime
 from node.schema.backup import RecoveryProgress
 from node.wire.ids import NodeId
 
-RETRY_S = 1.0  # while the database is unavailable
-
 log = logs.get("recovery")
 
 
@@ -48,7 +44,6 @@ class ChannelRecovery:
         self,
         runtime: Runtime,
         journal: Journal,
-        store: Store,
         channels: ChannelRegistry,
         dialler: Dialler,
         chain: ChainService,
@@ -61,7 +56,6 @@ class ChannelRecovery:
         """`secret` seals the backup. `on_sealed`: as in `StaticBackupWriter`."""
         self._runtime = runtime
         self._journal = journal
-        self._store = store
         self._channels = channels
         self._dialler = dialler
         self._chain = chain
@@ -100,12 +94,12 @@ class ChannelRecovery:
     async def restore(self, backup: StaticBackup) -> list[ChannelBackup]:
         """Recover the backup's missing channels, and return them.
 
-        It may be only part of a backup, so it is treated like a peer's copy.
+        It may be only part of a backup, so it pauses the command like a peer's copy.
         """
         by_id = self._channels.by_id
         missing = [each for each in backup.channels if each.channel_id not in by_id]
         self.backups.taking_up += 1
-        await self._recover_from_peer(backup)
+        await self._recover_part(backup, is_from_peer=False)
         await self._journal.stored()
         return [each for each in missing if each.channel_id in by_id]
 
@@ -135,26 +129,41 @@ class ChannelRecovery:
         if self._heard.get(session.node_id) == session.name:
             return  # BOLT 1: once after init; each look at it costs the database something
         self._heard[session.node_id] = session.name
-        self.backups.brought(session, backup.height, blob)
-        self.backups.taking_up += 1
-        self._runtime.spawn(self._recover_from_peer(backup), "recovery")
+        self.backups.brought(session, backup, blob)
+        if self.backups.sequence.origin(backup.sequence) is not BackupOrigin.OWN:
+            self.backups.taking_up += 1
+            self._runtime.spawn(self._recover_part(backup, is_from_peer=True), "recovery")
 
-    async def _recover_from_peer(self, backup: StaticBackup) -> None:
+    async def _recover_part(self, backup: StaticBackup, *, is_from_peer: bool) -> None:
+        # releases without sequence numbers have deleted rows that their backups name
+        may_pause = backup.sequence or self._is_trusted(backup, is_from_peer=is_from_peer)
         try:
-            if await self._take_up(backup):
+            if await self._take_up(backup, is_from_peer=is_from_peer) and may_pause:
                 self.backups.pause()
         finally:
             self.backups.taking_up -= 1
 
-    async def _take_up(self, backup: StaticBackup) -> bool:
+    def _is_trusted(self, backup: StaticBackup, *, is_from_peer: bool) -> bool:
+        """Whether what only this backup has may count as lost. A peer can return any backup that it ever had."""
+        origin = self.backups.sequence.origin(backup.sequence)
+        if origin is not BackupOrigin.UNKNOWN:
+            return origin is BackupOrigin.LOST
+        if is_from_peer:  # only where that stops the enforcement of no channel
+            channels = (record.channel for record in self._channels.by_id.values())
+            return all(ch.is_stale or ch.is_pending_inbound for ch in channels)
+        return not self._predates_a_channel(backup)
+
+    async def _take_up(self, backup: StaticBackup, *, is_from_peer: bool = False) -> bool:
         """Recover the backup's missing channels, and return whether there were any."""
+        is_trusted = self._is_trusted(backup, is_from_peer=is_from_peer)
+        if is_lost := self.backups.sequence.origin(backup.sequence) is BackupOrigin.LOST:
+            self.backups.note_rollback(backup.sequence)
+            self._channels.mark_database_stale()
+        await self._journal.stored()  # a deposed leader gets its successor's backups, and cannot commit
         for each in backup.channels:
-            self._catch_up(each, backup.height)
-        by_id = self._channels.by_id
-        missing = [each for each in backup.channels if each.channel_id not in by_id]
-        lost = await self._unknown_channels(missing) if missing else []
-        taken = [each for each in lost if each.channel_id not in by_id]
-        if taken and not self._predates_a_channel(backup):
+            self._catch_up(each, backup.height, is_trusted=is_trusted or not is_from_peer)
+        taken = [each for each in backup.channels if not self._channels.is_id_taken(each.channel_id)]
+        if taken and is_trusted and not is_lost:
             self._channels.mark_database_stale()
         again = [each for each in backup.channels if self._reaches_further(each, backup.height)]
         for each in (*taken, *again):
@@ -165,15 +174,19 @@ class ChannelRecovery:
             self._channels.delivery.end_session(node_id, "channels were recovered")
         return bool(taken)
 
-    def _catch_up(self, kept: ChannelBackup, height: int) -> None:
+    def _catch_up(self, kept: ChannelBackup, height: int, *, is_trusted: bool) -> None:
         """Follow a dual-funded open that went on after the copy that we have of it."""
-        record = self._channels.by_id.get(kept.channel_id)
-        if record is None or record.key_index != kept.key_index:
+        if (record := self._channels.by_id.get(kept.channel_id)) is None:
+            return
+        if record.key_index != kept.key_index:  # an unfunded open has taken the lost channel's id
+            self._channels.apply(record, ev.AbandonOpening("this channel id is in use"))
             return
         if record.channel.phase in OPENING:
             # no backup has an unsigned open, so ours is stale: it is forgotten, and then recovered
             self._channels.apply(record, ev.DatabaseRestored())
-        elif (event := missing_funding(record.channel, kept, height)) is not None:
+        elif (is_trusted or record.channel.is_stale) and (
+            event := missing_funding(record.channel, kept, height)
+        ):
             self._channels.apply(record, event)
             self._chain.watches.search(record)
 
@@ -192,16 +205,6 @@ class ChannelRecovery:
             return False
         return not funding.height and rescan_height(kept, height) < funding.first_height
 
-    async def _unknown_channels(self, channels: list[ChannelBackup]) -> list[ChannelBackup]:
-        await self._journal.stored()  # the row of a channel that was just forgotten is gone
-        while True:
-            try:
-                return await self._runtime.run_blocking(
-                    "store", partial(_unknown_channels, self._store, channels)
-                )
-            except StoreUnavailable:
-                await asyncio.sleep(RETRY_S)
-
     def _add(self, kept: ChannelBackup, height: int) -> None:
         keys = self._channels.keys(kept.key_index, kept.node_id)
         channel = recovered_channel(kept, height, keys, self._node_id, self._chain_hash)
@@ -210,10 +213,6 @@ class ChannelRecovery:
         self._chain.watches.search(record)
         if kept.address:
             self._dialler.know(kept.node_id, kept.address)
-
-
-def _unknown_channels(store: Store, channels: Iterable[ChannelBackup]) -> list[ChannelBackup]:
-    return [each for each in channels if not CHANNEL_OF_ID.read(store, each.channel_id)]
 
 
 def _progress(record: ChannelRecord, *, is_connected: bool) -> RecoveryProgress:

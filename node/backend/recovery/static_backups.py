@@ -15,6 +15,7 @@ from pathlib import Path
 
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.link.session import Session
+from node.backend.recovery.backup_sequence import BackupSequence
 from node.backend.store.identity import write_durably
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
@@ -104,7 +105,8 @@ class StaticBackupWriter:
         self._channel_backups: tuple[ChannelBackup, ...] = ()  # in that backup, by peer
         self._backup_height = 0
         self._next: tuple[ChannelBackup, ...] | None = None  # the backup that waits for its commit
-        self._edition = 0
+        self.sequence = BackupSequence(runtime, journal)
+        self._edition = self._next_edition = 0  # their sequence numbers
         self._written = 0
         self._is_writing = False
         self._failed_s = 0.0
@@ -143,16 +145,17 @@ class StaticBackupWriter:
     @property
     def newest(self) -> bytes:
         """The file's current or pending content. It is encrypted, so it can be kept anywhere."""
-        return pack(self._secret, self._backup_height, self._channel_backups)
+        return pack(self._secret, self._backup_height, self._channel_backups, self._edition)
 
     def singles(self) -> Iterator[tuple[ChannelBackup, bytes]]:
         """Each channel of `newest`, with a backup of it alone."""
-        height = self._backup_height
-        return ((each, pack(self._secret, height, (each,))) for each in self._channel_backups)
+        height, sequence = self._backup_height, self._edition
+        return ((each, pack(self._secret, height, (each,), sequence)) for each in self._channel_backups)
 
     # contents
 
     def load(self, store: Store) -> None:
+        self.sequence.load(store)
         self._delivered = store.meta(DELIVERED) or b""
         self._is_paused = store.meta(PAUSED) is not None
 
@@ -185,13 +188,14 @@ class StaticBackupWriter:
         if self._is_new:
             # with no channels at the start nothing is written: a copy elsewhere may have some
             self._next = tuple(sorted(self._known.values(), key=attrgetter("node_id", "key_index")))
+            self._next_edition = self.sequence.next(self._height())
             self._is_new = False
 
     def look(self) -> None:
         """After each commit: the state collected before it is durable, and becomes the next backup."""
         if self._next is not None:
             self._channel_backups, self._next, self._backup_height = self._next, None, self._height()
-            self._edition += 1
+            self._edition = self._next_edition
             self._start()
 
     def _look_at(self, channel_ids: Iterable[ChannelId]) -> None:
@@ -215,10 +219,16 @@ class StaticBackupWriter:
 
     def restored(self) -> Statements:
         """After a restore without the file, pause the command: its copy is the only one of later channels."""
+        self.sequence.reset()
         if self.file.exists():
             return []
         self._is_paused = True
         return [(META.put, [(PAUSED, b"")])]
+
+    def note_rollback(self, sequence: int = 0) -> None:
+        """The database has turned out stale: number the backups anew, above this one."""
+        self.sequence.reset(sequence)
+        self._is_new |= bool(self._known)
 
     def pause(self) -> None:
         """Pause the command. The file did not show that the database is stale, so it may be as old."""
@@ -244,7 +254,7 @@ class StaticBackupWriter:
             self._is_file_read.set()
             while self._written != self._edition:
                 self._written = self._edition
-                seal = partial(self._seal, self._backup_height, self._channel_backups)
+                seal = partial(self._seal, self._backup_height, self._channel_backups, self._edition)
                 data, timeless = await self._runtime.run_blocking("static backup", seal)
                 self._on_sealed(sha256(timeless), data)  # first: the file or the command may fail
                 keep = partial(self._keep, data, timeless)
@@ -295,9 +305,9 @@ class StaticBackupWriter:
         if not records or any(record.channel.restart.is_old_copy for record in records):
             self.pause()
 
-    def _seal(self, height: int, channels: tuple[ChannelBackup, ...]) -> tuple[bytes, bytes]:
-        """The backup, and the same without its height, which changes only with the channels."""
-        return pack(self._secret, height, channels), pack(self._secret, 0, channels)
+    def _seal(self, height: int, channels: tuple[ChannelBackup, ...], sequence: int) -> tuple[bytes, bytes]:
+        """The backup, and the same without its height and number, which changes only with the channels."""
+        return pack(self._secret, height, channels, sequence), pack(self._secret, 0, channels)
 
     def _keep(self, data: bytes, timeless: bytes) -> bytes:
         """Write the file and run the command, in a thread. Raises Refused.
@@ -324,7 +334,7 @@ class StaticBackupWriter:
         is_stale = any(record.channel.restart.is_old_copy for record in self._channels.by_id.values())
         if self._is_paused or self.taking_up or is_stale or not (self._channel_backups or may_be_empty):
             return b""
-        seal = partial(pack, self._secret, self._backup_height, self._channel_backups)
+        seal = partial(pack, self._secret, self._backup_height, self._channel_backups, self._edition)
         return await self._runtime.run_blocking("settings", seal)
 
     def deliver_again(self) -> None:
@@ -352,7 +362,9 @@ class StaticBackupWriter:
                 self._journal.wake()
             session = self._channels.delivery.session_of(node_id)
             if sent < MAX_PEERS_AT_ONCE and session is not None and self._lacks(session, now_s):
-                blob = pack_for_peer(self._secret, self._backup_height, self._channel_backups, node_id)
+                blob = pack_for_peer(
+                    self._secret, self._backup_height, self._channel_backups, node_id, self._edition
+                )
                 session.post(self._journal, PeerStorage(blob))
                 self._has(session).sent_s = now_s
                 sent += 1
@@ -376,9 +388,11 @@ class StaticBackupWriter:
         kept.session, kept.edition = session.name, self._edition
         return kept
 
-    def brought(self, session: Session, height: int, blob: bytes) -> None:
+    def brought(self, session: Session, backup: StaticBackup, blob: bytes) -> None:
         """Note whether the blob that the peer returned is our current backup."""
-        if blob == pack_for_peer(self._secret, height, self._channel_backups, session.node_id):
+        if blob == pack_for_peer(
+            self._secret, backup.height, self._channel_backups, session.node_id, backup.sequence
+        ):
             self._has(session)
 
 
