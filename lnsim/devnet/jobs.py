@@ -41,7 +41,7 @@ MAX_FIGURES = 40
 NEEDS_LIGHT_PEERS = wl.ConnectionChurn | wl.SyncStorm | wl.GossipStorm | wl.OnionFlood
 NEEDS_HOST = wl.HostFault | wl.BitcoindFault | wl.SkipTime | wl.Deposit | wl.Open
 ON_A_PROCESS = wl.Kill | wl.Restart | wl.Pause
-WORLD_ONLY = wl.BreachWhileDown | wl.EdgeCases | wl.WalletFault
+WORLD_ONLY = wl.BreachWhileDown | wl.EdgeCases | wl.WalletFault | wl.ClusterFault | wl.InterruptedPayments
 SILENCING = wl.PeerOffline | wl.Wallets | wl.Withhold | wl.StuckHtlcs | wl.Negotiated
 
 

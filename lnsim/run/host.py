@@ -14,8 +14,44 @@ from node.schema.status import AlarmInfo
 PUBLIC_TOWER_STATES = 100  # that the public port of the hub's tower takes
 
 
+class ClusterFaults(Protocol):
+    """Faults of single hosts of the hub's cluster, and between them. Each lasts as long as its block."""
+
+    lasting: int  # counted by the workloads
+
+    def hosts(self, role: str) -> list[str]:
+        """Those that have this role now."""
+        ...
+
+    def partition(
+        self,
+        senders: Sequence[str],
+        receivers: Sequence[str],
+        how: str,
+        *,
+        one_way: bool = False,
+        bytes_per_s: int = 0,
+    ) -> AbstractContextManager[None]: ...
+
+    def host_lost(self, name: str) -> AbstractContextManager[None]: ...
+
+    def disk_hung(self, name: str) -> AbstractContextManager[None]: ...
+
+    def kill_leader(self) -> None:
+        """At once, and not at a kill point."""
+        ...
+
+    @property
+    def can_serve(self) -> bool:
+        """Whether a backend with a sound disk reaches the database, a bitcoind, and a frontend that peers reach."""
+        ...
+
+
 class HubHost(Protocol):
     """A fault that is a context manager lasts as long as its block."""
+
+    @property
+    def cluster(self) -> ClusterFaults: ...
 
     @property
     def reports(self) -> Sequence[PaymentLine | InvoiceLine]:

@@ -3,9 +3,9 @@
 import asyncio
 import os
 import platform
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from importlib.metadata import PackageNotFoundError, version
-from typing import Any, assert_never
+from typing import Any
 
 from msgspec import Struct
 
@@ -56,6 +56,7 @@ from lnsim.run.timing import ScenarioClock
 from lnsim.run.workloads.blocks import ChainEventRunner, FeeMarketRunner, mine_every
 from lnsim.run.workloads.breach_while_down import BreachWhileDownRunner
 from lnsim.run.workloads.channel_churn import ChannelChurnRunner
+from lnsim.run.workloads.cluster_faults import ClusterFaultRunner
 from lnsim.run.workloads.diagnosed_faults import HostFaultRunner
 from lnsim.run.workloads.edge_cases.runner import EdgeCaseRunner
 from lnsim.run.workloads.faults import FaultRunner, PeerOfflineRunner, RollingRestartRunner, TorFaultRunner
@@ -65,6 +66,7 @@ from lnsim.run.workloads.fundings.splices import SpliceRunner
 from lnsim.run.workloads.growth import GrowthRunner
 from lnsim.run.workloads.hold_invoices import HoldInvoiceRunner
 from lnsim.run.workloads.host_faults import BitcoindFaultRunner, DataLossRunner
+from lnsim.run.workloads.interrupted_payments import InterruptedPaymentsRunner
 from lnsim.run.workloads.invalid_htlcs import InvalidHtlcsRunner
 from lnsim.run.workloads.light import LightPeerRunner
 from lnsim.run.workloads.payments import PaymentsWorkloadRunner
@@ -460,75 +462,47 @@ def _first(failures: BaseException) -> BaseException:
     return failures
 
 
-def run_workload(context: RunContext, workload: wl.Workload, number: int) -> Coroutine[Any, Any, None]:
-    match workload:
-        case wl.Payments():
-            return PaymentsWorkloadRunner(context, workload, number).run()
-        case wl.PossiblePayments():
-            return PossiblePaymentsRunner(context, workload, number).run()
-        case wl.Script():
-            return ScriptRunner(context, workload, number).run()
-        case wl.Hodl():
-            return HoldInvoiceRunner(context, workload, number).run()
-        case wl.Wallets():
-            return MobileWalletsRunner(context, workload, number).run()
-        case wl.ChannelChurn():
-            return ChannelChurnRunner(context, workload, number).run()
-        case (
-            wl.ConnectionChurn()
-            | wl.ReconnectStorm()
-            | wl.SyncStorm()
-            | wl.GossipStorm()
-            | wl.OnionFlood()
-            | wl.Rude()
-        ):
-            return LightPeerRunner(context, workload, number).run()
-        case wl.Kill() | wl.Restart() | wl.Pause() | wl.LinkFault() | wl.SlowDisk():
-            return FaultRunner(context, workload, number).run()
-        case wl.TorRestart() | wl.TorKill() | wl.TorControlCut() | wl.TorCircuits():
-            return TorFaultRunner(context, workload, number).run()
-        case wl.BreachWhileDown():
-            return BreachWhileDownRunner(context, workload, number).run()
-        case wl.ForceClose() | wl.Cheat() | wl.Withhold() | wl.Contest() | wl.StuckHtlcs():
-            return ForceCloseRunner(context, workload, number).run()
-        case wl.RpcErrors() | wl.BitcoindRestart() | wl.WalletFault():
-            return BitcoindFaultRunner(context, workload, number).run()
-        case wl.DatabaseAway() | wl.DiskFault() | wl.ClockJump():
-            return HostFaultRunner(context, workload, number).run()
-        case wl.DataLoss():
-            return DataLossRunner(context, workload, number).run()
-        case wl.PeerHabit():
-            return PeerHabitRunner(context, workload, number).run()
-        case wl.PeerOffline():
-            return PeerOfflineRunner(context, workload, number).run()
-        case wl.Withdraw():
-            return WithdrawalRunner(context, workload, number).run()
-        case wl.Deposit():
-            return DepositRunner(context, workload, number).run()
-        case wl.Open():
-            return ChannelOpenRunner(context, workload, number).run()
-        case wl.Splice():
-            return SpliceRunner(context, workload, number).run()
-        case wl.DualOpen():
-            return DualOpenRunner(context, workload, number).run()
-        case wl.MigrateWallet():
-            return WalletMigrationRunner(context, workload, number).run()
-        case wl.FeeMarket():
-            return FeeMarketRunner(context, workload, number).run()
-        case wl.InvalidHtlcs():
-            return InvalidHtlcsRunner(context, workload, number).run()
-        case wl.Growth():
-            return GrowthRunner(context, workload, number).run()
-        case wl.SkipTime():
-            return SkipTimeRunner(context, workload, number).run()
-        case wl.EdgeCases():
-            return EdgeCaseRunner(context, workload, number).run()
-        case wl.RollingRestart():
-            return RollingRestartRunner(context, workload, number).run()
-        case wl.Mine() | wl.Reorg() | wl.FeeSpike() | wl.BlockStall():
-            return ChainEventRunner(context, workload, number).run()
-        case _:
-            assert_never(workload)
+RUNNERS: tuple[tuple[Any, Any], ...] = (
+    (wl.Payments, PaymentsWorkloadRunner),
+    (wl.PossiblePayments, PossiblePaymentsRunner),
+    (wl.Script, ScriptRunner),
+    (wl.Hodl, HoldInvoiceRunner),
+    (wl.Wallets, MobileWalletsRunner),
+    (wl.ChannelChurn, ChannelChurnRunner),
+    (
+        wl.ConnectionChurn | wl.ReconnectStorm | wl.SyncStorm | wl.GossipStorm | wl.OnionFlood | wl.Rude,
+        LightPeerRunner,
+    ),
+    (wl.Kill | wl.Restart | wl.Pause | wl.LinkFault | wl.SlowDisk, FaultRunner),
+    (wl.TorRestart | wl.TorKill | wl.TorControlCut | wl.TorCircuits, TorFaultRunner),
+    (wl.BreachWhileDown, BreachWhileDownRunner),
+    (wl.ForceClose | wl.Cheat | wl.Withhold | wl.Contest | wl.StuckHtlcs, ForceCloseRunner),
+    (wl.RpcErrors | wl.BitcoindRestart | wl.WalletFault, BitcoindFaultRunner),
+    (wl.DatabaseAway | wl.DiskFault | wl.ClockJump, HostFaultRunner),
+    (wl.Partition | wl.HostLoss | wl.DiskHang | wl.DatabaseFailover, ClusterFaultRunner),
+    (wl.InterruptedPayments, InterruptedPaymentsRunner),
+    (wl.DataLoss, DataLossRunner),
+    (wl.PeerHabit, PeerHabitRunner),
+    (wl.PeerOffline, PeerOfflineRunner),
+    (wl.Withdraw, WithdrawalRunner),
+    (wl.Deposit, DepositRunner),
+    (wl.Open, ChannelOpenRunner),
+    (wl.Splice, SpliceRunner),
+    (wl.DualOpen, DualOpenRunner),
+    (wl.MigrateWallet, WalletMigrationRunner),
+    (wl.FeeMarket, FeeMarketRunner),
+    (wl.InvalidHtlcs, InvalidHtlcsRunner),
+    (wl.Growth, GrowthRunner),
+    (wl.SkipTime, SkipTimeRunner),
+    (wl.EdgeCases, EdgeCaseRunner),
+    (wl.RollingRestart, RollingRestartRunner),
+    (wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall, ChainEventRunner),
+)
+
+
+async def run_workload(context: RunContext, workload: wl.Workload, number: int) -> None:
+    runner = next(runner for kinds, runner in RUNNERS if isinstance(workload, kinds))
+    await runner(context, workload, number).run()
 
 
 def _versions() -> dict[str, str]:

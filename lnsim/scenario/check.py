@@ -333,9 +333,11 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> FieldErrors:
         case wl.Kill() | wl.Restart() | wl.Pause():
             yield from _process(workload.what, _exposed(workload, scenario))
         case wl.LinkFault():
-            yield from _process(workload.what, (wl.ANY_FRONTEND, *frontends(scenario)))
-            if workload.how not in LINK_FAULTS:
-                yield "how", f"one of {', '.join(LINK_FAULTS)}"
+            yield from _link(workload, scenario)
+        case (
+            wl.Partition() | wl.HostLoss() | wl.DiskHang() | wl.DatabaseFailover() | wl.InterruptedPayments()
+        ):
+            yield from _cluster_fault(workload, scenario)
         case wl.TorRestart() | wl.TorKill() | wl.TorControlCut() | wl.TorCircuits():
             if scenario.topology.cluster.tor is None:
                 yield "run", "there is no tor; topology.cluster.tor: {} makes an onion service"
@@ -369,6 +371,60 @@ def _any_workload(workload: wl.Workload, scenario: Scenario) -> FieldErrors:
             "run",
             "lnsim cannot disturb a database that it did not start; leave out topology.cluster.backend.database",
         )
+
+
+def _link(workload: wl.LinkFault, scenario: Scenario) -> FieldErrors:
+    yield from _process(workload.what, (wl.ANY_FRONTEND, *frontends(scenario)))
+    if workload.how not in LINK_FAULTS:
+        yield "how", f"one of {', '.join(LINK_FAULTS)}"
+
+
+def _cluster_fault(workload: wl.ClusterFault | wl.InterruptedPayments, scenario: Scenario) -> FieldErrors:
+    yield from _world_only("run", str(workload.__struct_config__.tag), scenario)
+    has_standby = scenario.topology.cluster.standby
+    backends = (wl.BACKEND, wl.STANDBY) if has_standby else (wl.BACKEND,)
+    fronts = (wl.ANY_FRONTEND, *frontends(scenario))
+    match workload:
+        case wl.Partition():
+            yield from _partition(workload, (*backends, wl.ALL_BACKENDS), (*fronts, wl.ALL_FRONTENDS))
+        case wl.HostLoss():
+            yield from _process(workload.what, (*backends, *fronts))
+        case wl.DiskHang():
+            yield from _process(workload.what, backends)
+        case wl.DatabaseFailover() if not has_standby:
+            yield "run", "SQLite has no replica; set topology.cluster.standby: true"
+        case wl.InterruptedPayments():
+            yield from _group(workload.group, scenario, light=False)
+            yield from _simulated("group", (workload.group,), scenario)
+            for how in workload.interruptions or ("",):
+                yield from _one_of("interruptions", how, wl.InterruptedPayments(group="").interruptions)
+            group = scenario.topology.peers[workload.group]
+            if group.count < 2 or not (group.channels and group.channels.each):
+                yield "group", f'"{workload.group}" needs two peers or more, with channels to the hub'
+            if not all(each is workload or isinstance(each, wl.SlowDisk) for each in scenario.workloads):
+                yield "run", "interrupted_payments counts messages; leave out all workloads but slow_disk"
+
+
+def _partition(workload: wl.Partition, backends: tuple[str, ...], fronts: tuple[str, ...]) -> FieldErrors:
+    servers = (wl.DATABASE, wl.BITCOIND) if wl.STANDBY in backends else (wl.BITCOIND,)
+    roles = set(workload.between)
+    for role in workload.between:
+        yield from _one_of("between", role, (*backends, *fronts, *servers, wl.PEERS))
+    yield from _one_of("how", workload.how, ("drop", "reject", "reset", "throttle"))
+    if not any(
+        roles & {*ones} and roles & {*others}
+        for ones, others in ((backends, fronts + servers), (fronts, (wl.PEERS,)))
+    ):
+        yield (
+            "between",
+            f"{' and '.join(workload.between)} have no connection; name a backend and a frontend or a server, or a frontend and peers",
+        )
+    if roles & {*servers} and (workload.one_way or workload.how not in ("drop", "reject")):
+        yield "how", "a server's connections are simulated call by call; use drop or reject, without one_way"
+    if workload.one_way and workload.how == "reject":
+        yield "one_way", "both ends see a reject; use drop or reset"
+    if (workload.how == "throttle") != (workload.bytes_per_s is not None):
+        yield "bytes_per_s", "goes with how: throttle; set both or neither"
 
 
 def _recurring(workload: wl.ChannelChurn | wl.Growth | wl.SkipTime, scenario: Scenario) -> FieldErrors:

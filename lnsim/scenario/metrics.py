@@ -74,6 +74,7 @@ COUNTS = {
     ),
     "splices": ("signed", "bumped", "refused", "interrupted", "completed", "payments"),
     "dual_opens": ("signed", "bumped", "refused", "interrupted", "completed", "matched"),
+    "interrupted_payments": ("faults", "adopted"),
     "soak": ("samples", "failed"),
     "skipped": ("days", "blocks"),
     "alarms": ("named_fault",),

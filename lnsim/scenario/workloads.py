@@ -19,6 +19,13 @@ HUB = "hub"  # the node under test, where a workload names payers and payees
 ANY_FRONTEND = "frontend"  # a fault's `what`: any of them, drawn from the seed
 BACKEND = "backend"  # of two, the one that leads just then
 STANDBY = "standby"  # and the other
+ALL_BACKENDS, ALL_FRONTENDS, DATABASE, BITCOIND, PEERS = (
+    "backends",
+    "frontends",
+    "database",
+    "bitcoind",
+    "peers",
+)
 
 
 class Timed(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, tag_field="run"):
@@ -335,6 +342,50 @@ class ClockJump(Fault, frozen=True, kw_only=True, tag="clock_jump"):
     for_s: Rate = 12.0
 
 
+class Partition(Fault, frozen=True, kw_only=True, tag="partition"):
+    """The network fails between two roles.
+
+    drop: nothing arrives, and dials get no answer. reject: connections are reset, and dials refused. reset: connections
+    are reset, and new ones work. throttle: each connection carries `bytes_per_s`.
+    """
+
+    between: tuple[str, str]
+    how: str = "drop"
+    one_way: bool = False  # only from the first to the second; only the first sees a reset
+    bytes_per_s: Annotated[int, Meta(ge=100)] | None = None
+    for_s: Rate = 15.0
+
+
+class HostLoss(Fault, frozen=True, kw_only=True, tag="host_loss"):
+    """The host of a process vanishes for `for_s`: it closes no connection, and answers no dial."""
+
+    what: str = BACKEND
+    for_s: Rate = 15.0
+
+
+class DiskHang(Fault, frozen=True, kw_only=True, tag="disk_hang"):
+    """Writes to one backend's own disk do not return. Without a standby, its database is on that disk."""
+
+    what: str = BACKEND
+    for_s: Rate = 15.0
+
+
+class DatabaseFailover(Fault, frozen=True, kw_only=True, tag="database_failover"):
+    """The shared database is silent, then refuses connections, and after `for_s` is back with every commit."""
+
+    for_s: Rate = 15.0
+
+
+class InterruptedPayments(Timed, frozen=True, kw_only=True, tag="interrupted_payments"):
+    """One payment for each of the interruptions and each of its ten messages. The run lasts until all have ended.
+
+    kill and restart hit the backend, and cut the links. reset is a cut that only the frontends see.
+    """
+
+    group: str
+    interruptions: tuple[str, ...] = ("kill", "restart", "cut", "reset")
+
+
 class RpcErrors(Fault, frozen=True, kw_only=True, tag="rpc_errors"):
     """A share of the hub's calls to bitcoind fails: with an RPC error, with HTTP 503, or executed but never answered."""
 
@@ -645,6 +696,11 @@ Workload = (
     | DatabaseAway
     | DiskFault
     | ClockJump
+    | Partition
+    | HostLoss
+    | DiskHang
+    | DatabaseFailover
+    | InterruptedPayments
     | RpcErrors
     | BitcoindRestart
     | WalletFault
@@ -678,5 +734,6 @@ Workload = (
 PINS = frozenset({"pin", "crowd"})  # ways of a Contest that no block is to end
 ByForce = ForceClose | Cheat | Withhold | Contest | StuckHtlcs
 HostFault = DatabaseAway | DiskFault | ClockJump
+ClusterFault = Partition | HostLoss | DiskHang | DatabaseFailover
 BitcoindFault = RpcErrors | BitcoindRestart | WalletFault
 TorFault = TorRestart | TorKill | TorControlCut | TorCircuits

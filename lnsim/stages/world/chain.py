@@ -22,8 +22,9 @@ from lnsim.chain.rpc import RpcContext, answer
 from lnsim.chain.rpc.errors import MISC, WALLET_NOT_FOUND
 from lnsim.chain.rpc.protocol import call
 from lnsim.chain.wallet import EmbeddedWallet
-from lnsim.scenario.workloads import HUB
+from lnsim.scenario.workloads import BITCOIND, HUB
 from lnsim.stages.world.runtime import WorldRuntime
+from lnsim.stages.world.transport import NetworkPath
 from lnsim.stages.world.world import World
 from node.backend.chain.bitcoind.bitcoinds import Bitcoinds
 from node.backend.chain.bitcoind.chain_client import ChainClient
@@ -251,7 +252,9 @@ class WorldChain:
         hints = self.node.hints() if bitcoind is None else LocalNotifications(bitcoind.chain)
         runtime.process.detach.append(hints.close)
         client = BitcoindClient(BitcoindRpc(line, lambda: ("", ""), wallet=wallet))
-        return client, hints if bitcoind is None else _LossyNotifications(hints, bitcoind)
+        return client, hints if bitcoind is None else _LossyNotifications(
+            hints, bitcoind, runtime.path_to(BITCOIND)
+        )
 
     def _answer(
         self, caller: str, bitcoind: FaultyBitcoind | None, body: bytes, wallet: str | None
@@ -271,14 +274,15 @@ class WorldChain:
 class _LossyNotifications:
     """The ZMQ of a bitcoind that may be down. Notifications of that time are lost."""
 
-    def __init__(self, hints: LocalNotifications, bitcoind: FaultyBitcoind) -> None:
+    def __init__(self, hints: LocalNotifications, bitcoind: FaultyBitcoind, path: NetworkPath) -> None:
+        self._path = path
         self._hints = hints
         self._bitcoind = bitcoind
 
     async def next(self) -> bytes | None:
         while True:
             hint = await self._hints.next()
-            if not (self._bitcoind.is_down or self._bitcoind.is_frozen):
+            if not (self._bitcoind.is_down or self._bitcoind.is_frozen or self._path.is_down):
                 return hint
 
     def close(self) -> None:
@@ -302,6 +306,7 @@ class _DelayedRpcTransport:
         self._answer = answer
         self._loop = asyncio.get_running_loop()
         self._process = runtime.process
+        self._path = runtime.path_to(BITCOIND)
         self._random = chance
         self._published = published
         self._bitcoind = bitcoind
@@ -314,8 +319,10 @@ class _DelayedRpcTransport:
         while (answered := await self._round_trip(path, body)) is None:
             assert self._bitcoind is not None
             self._bitcoind.failures += 1
+            if self._path.rejections:
+                raise ConnectionRefusedError("connection refused")
             async with asyncio.timeout(timeout_s):
-                while self._bitcoind.is_frozen:  # noqa: ASYNC110 - virtual time
+                while self._bitcoind.is_frozen or self._path.dropped_to:  # noqa: ASYNC110 - virtual time
                     await asyncio.sleep(THAW_POLL_S)
         return answered
 
@@ -328,7 +335,7 @@ class _DelayedRpcTransport:
     def _arrive(self, path: str, body: bytes, reply: Reply) -> None:
         if reply.cancelled() or self._process.is_over:
             reply.cancel()
-        elif self._bitcoind is not None and self._bitcoind.is_frozen:
+        elif self._bitcoind is not None and (self._bitcoind.is_frozen or self._path.is_down):
             reply.set_result(None)
         else:
             try:

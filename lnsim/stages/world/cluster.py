@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from lnsim.conformance.listener import ConformanceChecker, ForwardChecker, ForwardingPolicy, LinkTap
 from lnsim.peers.hub import HUB
 from lnsim.process.waiting import wait_until
+from lnsim.scenario import workloads as wl
 from lnsim.scenario.clusters import BACKENDS, process_names
 from lnsim.scenario.model import ClusterSpec
-from lnsim.scenario.workloads import STANDBY
 from lnsim.stages.cluster.standby import share_seed
 from lnsim.stages.world.api import WorldApi
 from lnsim.stages.world.chain import ClusterChain
@@ -91,6 +91,9 @@ class WorldCluster:
         self._accepts_older = False  # until a start has succeeded with it
         self._disk_delay_s = 0.0
         self._is_database_unreachable = False
+        self._without_database: Sequence[str] = ()
+        self.machine.has_database = not spec.standby
+        world.network.hosts |= {(_link(each), 0): each for each in self.backends}
         fees = self.first_fees = config.fees
         self.has_policies = bool(policies)
         least = (
@@ -117,7 +120,7 @@ class WorldCluster:
 
     def service(self, what: str) -> WorldService:
         """`backend` names the current or last leader, and `standby` the other backend."""
-        if what == STANDBY:
+        if what == wl.STANDBY:
             return next(self.services[name] for name in self.backends if name != self._leader)
         return self.services[self._leader if what in self.backends else what]
 
@@ -151,9 +154,15 @@ class WorldCluster:
         self._is_database_unreachable = is_unreachable
         if self._store is not None:
             self._store.is_unreachable = is_unreachable
+        whom = (self._leader,) if leader_alone else self.backends
+        self._without_database = whom if is_unreachable else ()
+        self.update_database()
+
+    def update_database(self) -> None:
+        """After an outage or a partition has begun or ended."""
         if self._database is not None:
-            whom = (self._leader,) if leader_alone else self.backends
-            self._database.unreachable_for = frozenset(whom if is_unreachable else ())
+            cut_off = (name for name in self.backends if self._world.network.link(name, wl.DATABASE).is_down)
+            self._database.unreachable_for = frozenset((*self._without_database, *cut_off))
 
     # the processes
 

@@ -21,9 +21,11 @@ from lnsim.stages.world.chain import WorldChain
 from lnsim.stages.world.checks.chain_record import ChainRecorder
 from lnsim.stages.world.checks.fee_caps import FeeCapChecker
 from lnsim.stages.world.cluster import WorldCluster
+from lnsim.stages.world.cluster_faults import WorldClusterFaults
 from lnsim.stages.world.loop import VirtualLoop
 from lnsim.stages.world.runtime import WorldRuntime
 from lnsim.stages.world.tower import WorldTower
+from lnsim.stages.world.world import World
 from node.backend.backend import Backend
 from node.backend.inspection import inspect
 from node.backend.recovery.static_backups import FILE as STATIC_BACKUP
@@ -51,13 +53,14 @@ class WorldHost:
         chain: WorldChain,
         backends: Callable[[], Mapping[str, Backend]],
         track_builtin: Callable[[], BuiltinWalletTracker],
-        runtime: Callable[[str], WorldRuntime],
+        world: World,
         *,
         has_market: bool,
     ) -> None:
         self.reports: list[Mapping[str, Any]] = []
+        self.cluster = WorldClusterFaults(world, hub)
         self.has_lost_data = False
-        self.runtime = runtime
+        self.runtime = world.process
         self.tower: WorldTower | None = None
         self.bypassed: set[str] = set()  # peers whose commitment was mined without their knowing
         self.broadcasts = BroadcastChecker(chain, backends)

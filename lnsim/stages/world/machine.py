@@ -22,6 +22,8 @@ class WorldMachine:
         self.clock_error_s = 0.0
         self.thawed = asyncio.Event()
         self.thawed.set()
+        self.has_database = True  # on the backend's own disk
+        self.hung_disks: list[str] = []  # by backend
         self._freezes = 0
         self._disk_faults: list[str] = []
 
@@ -45,6 +47,14 @@ class WorldMachine:
             yield
         finally:
             self._disk_faults.remove(how)
+
+    @contextmanager
+    def disk_hung(self, backend: str) -> Iterator[None]:
+        self.hung_disks.append(backend)
+        try:
+            yield
+        finally:
+            self.hung_disks.remove(backend)
 
     @contextmanager
     def clock_wrong(self, by_s: float) -> Iterator[None]:

@@ -6,7 +6,8 @@ connection elsewhere changes nothing here.
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from contextvars import Context
 from functools import partial
 from itertools import count
@@ -27,6 +28,7 @@ from node.runtime.runtime import ProtocolFactory
 
 UNIX_LATENCY_S = (0.000_02, 0.000_3)
 TCP_LATENCY_S = (0.000_5, 0.02)
+SYN_RETRY_S = 1.0
 FIRST_PORT = 20_000
 FIRST_CLIENT_PORT = 40_000
 MAX_PORT = 65_535
@@ -67,6 +69,7 @@ class WorldNetwork:
         self._connections: dict[tuple[str, str], int] = {}
         # conformance taps on the connections to these listeners
         self.taps: dict[Place, Callable[[], LinkTap]] = {}
+        self.hosts: dict[Place, str] = {}  # whose an address is, also while nothing listens there
         self._ports = count(FIRST_PORT)
         self._client_ports = count()
 
@@ -135,12 +138,13 @@ class WorldNetwork:
         if waiting.done():
             return
         there = self._listeners.get(place) or self._listeners_of_any_host(place)
-        if not there:
-            self._loop.call_later(latency_s[0], _refuse, waiting, place, context=owner.context)
+        listener = there[self._random.randrange(len(there))][0] if there else None
+        link = self.link(owner.name, self.hosts.get(place, "") if listener is None else listener.owner.name)
+        if link.dropped_to:
+            again = partial(self._arrive, owner, place, factory, waiting, latency_s)
+            self._loop.call_later(SYN_RETRY_S, again, context=Context())
             return
-        listener = there[self._random.randrange(len(there))][0]
-        link = self.link(owner.name, listener.owner.name)
-        if link.cut:
+        if listener is None or link.cut or link.rejections:
             self._loop.call_later(latency_s[0], _refuse, waiting, place, context=owner.context)
             return
         near, far = self._ends(owner, listener, link, latency_s)
@@ -186,7 +190,8 @@ class WorldNetwork:
     # links
 
     def link(self, one: str, other: str) -> NetworkPath:
-        return self._links.setdefault((min(one, other), max(one, other)), NetworkPath())
+        key = (min(one, other), max(one, other))
+        return self._links.get(key) or self._links.setdefault(key, NetworkPath())
 
     def cut(self, one: str, other: str) -> None:
         """Close the connections between the two, and refuse new ones until `mend`."""
@@ -202,6 +207,26 @@ class WorldNetwork:
     def delay(self, one: str, other: str, delay_s: float) -> None:
         """Add this delay to everything that is sent between the two."""
         self.link(one, other).delay_s = delay_s
+
+    @contextmanager
+    def impaired(self, sender: str, receiver: str, how: str, bytes_per_s: int = 0) -> Iterator[None]:
+        """One direction of a partition: drop, reject, reset or throttle. Only the sender sees a reset."""
+        link = self.link(sender, receiver)
+        with ExitStack() as undo:
+            undo.callback(link.let_go)
+            if how == "throttle":
+                link.limits.append((receiver, bytes_per_s))
+                undo.callback(link.limits.remove, (receiver, bytes_per_s))
+            elif how != "reset":
+                names = link.dropped_to if how == "drop" else link.rejections
+                names.append(receiver)
+                undo.callback(names.remove, receiver)
+            for end in list(link.ends) if how in ("reject", "reset") else ():
+                if end.owner.name == sender:
+                    end.is_mute = True
+                    undo.callback(setattr, end, "is_mute", False)
+                    end.cut()
+            yield
 
     def mend(self, one: str, other: str) -> None:
         link = self.link(one, other)

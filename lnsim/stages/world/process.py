@@ -45,6 +45,7 @@ class WorldProcess:
         self.life = life  # 1 is the first
         self.state = ProcessStatus.RUNS
         self.is_open = True
+        self.has_vanished = False  # with its host, so nothing has closed its connections
         self.context: Context = copy_context()
         self.context.run(GATE.set, self)
         self.ends: dict[WorldTransport, None] = {}

@@ -1,16 +1,19 @@
 """The `Runtime` of a simulated process: virtual time, seeded randomness, in-memory sockets, slow disks."""
 
 import asyncio
+import math
 import random
 from collections.abc import Callable, Coroutine
 from enum import Enum
 from typing import Any, TypeVar
 
+from lnsim.scenario.workloads import DATABASE
 from lnsim.stages.world.loop import VirtualLoop
 from lnsim.stages.world.machine import WorldMachine
 from lnsim.stages.world.network import WorldListener, WorldNetwork
 from lnsim.stages.world.process import WorldProcess
 from lnsim.stages.world.trace import WorldTrace
+from lnsim.stages.world.transport import NetworkPath
 from node.runtime.diagnosis.clock import SteadyClock
 from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.runtime import ProtocolFactory
@@ -23,6 +26,9 @@ EPOCH_S = 1_700_000_000.0  # Unix time when the world begins
 DISK = "store"  # the lane in which a node commits
 LANES_S = {DISK: (0.000_3, 0.006), "handshake": (0.000_3, 0.001)}  # how long work takes, least and most
 DATABASE_LANES = (DISK, "lease")
+FILE_LANES = ("watermark", "static backup", "settings", "backup")
+DATABASE_TIMEOUT_S = 3.0  # after which the node gives up a call that gets no answer
+FAULT_POLL_S = 0.25
 OTHER_LANES_S = (0.000_1, 0.002)
 
 
@@ -54,6 +60,7 @@ class WorldRuntime:
         self._keys = random.Random(f"{own}/entropy")
         self._chance = random.Random(f"{own}/lanes")
         self._free_s: dict[str, float] = {}  # when each lane has done what it was given
+        self._hung: dict[str, asyncio.Lock] = {}  # keeps the order of a lane that has hung
         self._fate: KillPoint | None = None
         self._fate_after = 0  # kill points to skip first
 
@@ -81,6 +88,8 @@ class WorldRuntime:
         """The work runs at one moment and returns at a later one, so a kill can fall between the two."""
         if lane in DATABASE_LANES and self._machine is not None:
             await self._machine.thawed.wait()
+        if self._hangs(lane) or lane in self._hung:
+            await self._hang(lane)
         least_s, most_s = LANES_S.get(lane, OTHER_LANES_S)
         took_s = self._chance.uniform(least_s, most_s) + (self.disk_delay_s if lane == DISK else 0.0)
         begin_s = max(self._loop.time(), self._free_s.get(lane, 0.0))
@@ -89,6 +98,25 @@ class WorldRuntime:
         moment_s = begin_s + took_s * self._chance.random()
         self._loop.call_at(moment_s, self._work, lane, work, done, end_s, context=self.process.context)
         return await done
+
+    def path_to(self, host: str) -> NetworkPath:
+        return self._network.link(self.process.name, host)
+
+    def _hangs(self, lane: str) -> bool:
+        if (machine := self._machine) is None:
+            return False
+        if lane in DATABASE_LANES and not machine.has_database:
+            return bool(self.path_to(DATABASE).dropped_to)
+        return self.process.name in machine.hung_disks and lane in (*FILE_LANES, *DATABASE_LANES)
+
+    async def _hang(self, lane: str) -> None:
+        """A write to a disk waits for as long as the fault lasts, and a call to a server until its timeout."""
+        assert self._machine is not None
+        is_remote = lane in DATABASE_LANES and not self._machine.has_database
+        async with self._hung.setdefault(lane, asyncio.Lock()):
+            end_s = self._loop.time() + (DATABASE_TIMEOUT_S if is_remote else math.inf)
+            while self._hangs(lane) and self._loop.time() < end_s:  # noqa: ASYNC110 - virtual time
+                await asyncio.sleep(FAULT_POLL_S)
 
     def _work(self, lane: str, work: Callable[[], T], done: "asyncio.Future[T]", end_s: float) -> None:
         if done.cancelled():

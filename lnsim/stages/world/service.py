@@ -46,7 +46,8 @@ class WorldService:
         self._program: WorldProgram | None = None
         # one stop per instance, however many callers ask
         self._stopping: asyncio.Task[None] | None = None
-        self._wanted = self._is_held = False
+        self._wanted = False
+        self._holds = 0
         self._not_before_s = 0.0
         self._chance = world.random(f"{name} lives")
 
@@ -91,13 +92,13 @@ class WorldService:
     @contextlib.contextmanager
     def held_down(self) -> Iterator[None]:
         """Kill it at once, and start it again after the block."""
-        self._is_held = True
+        self._holds += 1
         if self.runtime is not None:
             self.runtime.process.kill()
         try:
             yield
         finally:
-            self._is_held = False
+            self._holds -= 1
             self._world.loop.call_soon(self._begin, context=Context())
 
     async def pause(self, for_s: float) -> None:
@@ -109,7 +110,7 @@ class WorldService:
         process.go_on()
 
     def _begin(self) -> None:
-        if not self._wanted or self._is_held or self.runtime is not None:
+        if not self._wanted or self._holds or self.runtime is not None:
             return
         if (wait_s := self._not_before_s - self._world.loop.time()) > 0:
             self._world.loop.call_later(max(wait_s, MIN_WAIT_S), self._begin, context=Context())

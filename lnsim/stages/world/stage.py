@@ -132,7 +132,7 @@ class WorldStage(Stage):
             self._chain,
             self._backends,
             self._track_builtin,
-            self.world.process,
+            self.world,
             has_market=has_market,
         )
         self.overheard.bypassed = self.host.bypassed

@@ -23,6 +23,7 @@ SPLIT_SHARE = 0.05  # of deliveries that come in two pieces
 # So much in one write is a backup or a graph. Timed like HTLCs, a backup would take as long as forty of them.
 BULK_BYTES = 32 * 1024
 BULK_SPEEDUP = 50
+SLICE_S = 0.05  # a limited path delivers this much of its rate at a time
 
 
 class ConnectionSignal(Enum):
@@ -63,14 +64,22 @@ class TransportOwner(Protocol):
 class NetworkPath:
     """The state of the network between two processes, which all their connections share."""
 
-    __slots__ = ("_held", "clogged", "cut", "delay_s", "ends")
+    __slots__ = ("_held", "clogged", "cut", "delay_s", "dropped_to", "ends", "limits", "rejections")
 
     def __init__(self) -> None:
         self.cut = False
         self.clogged = False
         self.delay_s = 0.0
+        # Partitions, which may overlap, each by the name of its receiving end.
+        self.dropped_to: list[str] = []
+        self.rejections: list[str] = []
+        self.limits: list[tuple[str, int]] = []  # in bytes a second
         self.ends: dict[WorldTransport, None] = {}
         self._held: dict[OneWayPipe, None] = {}
+
+    @property
+    def is_down(self) -> bool:
+        return bool(self.dropped_to or self.rejections)
 
     def hold(self, way: "OneWayPipe") -> None:
         """Register a pipe that has data to deliver once the path is no longer stalled."""
@@ -88,6 +97,7 @@ class OneWayPipe:
     __slots__ = (
         "_armed",
         "_flights",
+        "_free_s",
         "_last_s",
         "_latency_s",
         "_link",
@@ -105,7 +115,7 @@ class OneWayPipe:
         self._random = chance
         self._flights: deque[tuple[float, Item]] = deque()
         self._armed = False
-        self._last_s = self._put_s = -1.0
+        self._last_s = self._put_s = self._free_s = -1.0
         self.size = 0  # bytes that the target has not taken yet
         self.target: WorldTransport
 
@@ -125,14 +135,20 @@ class OneWayPipe:
         """Schedule the next arrival."""
         if not self._flights or self._armed:
             return
-        if self._link.clogged:
+        if self._is_stalled():
             self._link.hold(self)
         else:
             self._armed = True
-            self._loop.call_at(self._flights[0][0], self._arrive, context=self.target.owner.context)
+            self._loop.call_at(
+                max(self._flights[0][0], self._free_s), self._arrive, context=self.target.owner.context
+            )
+
+    def _is_stalled(self) -> bool:
+        """TCP retransmits what is dropped, so it arrives late and in order."""
+        return self._link.clogged or self.target.owner.name in self._link.dropped_to
 
     def _arrive(self) -> None:
-        if self._link.clogged:
+        if self._is_stalled():
             self._armed = False
             self._link.hold(self)
             return
@@ -158,6 +174,8 @@ class OneWayPipe:
             due.append(item)
             flights.popleft()
         data = due[0] if len(due) == 1 else b"".join(due)
+        if self._link.limits:
+            data = self._limited(data, now_s)
         if len(data) > 1 and self._random.random() < SPLIT_SHARE:
             cut = self._random.randrange(1, len(data))
             flights.appendleft((now_s + self._latency_s * self._random.random(), data[cut:]))
@@ -166,6 +184,17 @@ class OneWayPipe:
         timed = sum(size if size < BULK_BYTES else size // BULK_SPEEDUP for size in map(len, due))
         self.target.owner.occupy(min(timed, len(data)))
         self.target.arrived(data)
+
+    def _limited(self, data: bytes, now_s: float) -> bytes:
+        """What the bandwidth lets through now."""
+        rates = [rate for name, rate in self._link.limits if name == self.target.owner.name]
+        if not rates:
+            return data
+        size = min(len(data), int(min(rates) * SLICE_S))
+        if size < len(data):
+            self._flights.appendleft((now_s, data[size:]))
+        self._free_s = now_s + size / min(rates)
+        return data[:size]
 
 
 class WorldTransport(asyncio.Transport):
@@ -197,6 +226,7 @@ class WorldTransport(asyncio.Transport):
         self._reading_paused = False
         self._inbox: deque[Item] = deque()  # what came while nobody read
         self._is_reset = False
+        self.is_mute = False  # once lost, it answers nothing with a reset
         self._closing = False
         self._lost = False
         self.tap: LinkTap | None = None  # the conformance tap, if any
@@ -256,7 +286,7 @@ class WorldTransport(asyncio.Transport):
     def arrived(self, data: bytes) -> None:
         if self._closing:  # nobody reads any more
             self.other.taken(len(data))
-            if self._lost:
+            if self._lost and not self.is_mute:
                 self._way.carry(ConnectionSignal.RESET)
         elif self._reading_paused or self._inbox:
             self._inbox.append(data)

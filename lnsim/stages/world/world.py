@@ -46,6 +46,11 @@ class World:
         """Unix time in seconds."""
         return EPOCH_S + (self.loop.time() + self.loop.skipped_s)
 
+    @property
+    def names(self) -> Collection[str]:
+        """Of all processes so far."""
+        return self._lives.keys()
+
     def random(self, name: str) -> random.Random:
         return random.Random(f"{self.seed}/{name}")
 

@@ -186,6 +186,7 @@ BEHIND = (
     wl.StuckHtlcs,
     wl.InvalidHtlcs,
     wl.EdgeCases,
+    wl.InterruptedPayments,
     wl.PeerOffline,
     wl.PeerHabit,
     wl.Withdraw,

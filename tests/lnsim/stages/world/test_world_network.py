@@ -257,6 +257,49 @@ def test_a_cut_link_resets_and_refuses():
     story(tell)
 
 
+def test_a_one_way_partition_holds_one_direction_and_answers_no_dial():
+    async def tell(pair):
+        near, far = await pair.join()
+        with pair.network.impaired("left", "right", "drop"):
+            near.transport.write(b"there")
+            far.transport.write(b"back")
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(pair.runtimes[0].connect(ADDRESS, Log), 30)
+            assert (far.data, near.data) == (b"", b"back")
+        await elapse(1)
+        assert far.data == b"there"
+
+    story(tell)
+
+
+def test_only_one_end_sees_a_reset_until_the_other_writes_after_the_fault():
+    async def tell(pair):
+        near, far = await pair.join()
+        with pair.network.impaired("left", "right", "reset"):
+            far.transport.write(b"anybody?")
+            await elapse(30)
+            assert (near.events, far.events) == (["made", "ConnectionResetError"], ["made"])
+        far.transport.write(b"anybody?")
+        await elapse(1)
+        assert far.events == near.events
+
+    story(tell)
+
+
+def test_a_throttled_link_carries_its_rate_in_order():
+    async def tell(pair):
+        near, far = await pair.join()
+        data = bytes(range(250)) * 80
+        with pair.network.impaired("left", "right", "throttle", 1_000):
+            near.transport.write(data)
+            await elapse(10)
+            assert 9_000 < len(far.data) <= 10_050
+        await elapse(1)
+        assert far.data == data
+
+    story(tell)
+
+
 def test_a_cancelled_dial_leaves_no_connection():
     async def tell(pair):
         await pair.runtimes[1].listen(ADDRESS, Log)

@@ -1,0 +1,118 @@
+"""Faults between the hosts of the hub's cluster, and the invariant that payments resume while one backend can serve."""
+
+import asyncio
+from contextlib import AbstractContextManager, suppress
+from typing import assert_never
+
+import msgspec
+
+from lnsim.process.api_client import CallFailed, calls
+from lnsim.run.checks.afterwards import AMOUNT_MSAT, SPARE, pay
+from lnsim.run.checks.liveness import simulated_peers
+from lnsim.run.context import RepeatingRunner
+from lnsim.run.host import host_of
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.stage import chain_of
+from node.config.model import BackendConfig
+
+RESUMES = "payments resume while one backend can serve"
+RESUME_S = 60.0  # and one lease
+PROBE_S = 5.0
+
+
+class ClusterFaultRunner(RepeatingRunner[wl.ClusterFault]):
+    """Runs one `partition`, `host_loss`, `disk_hang` or `database_failover` entry."""
+
+    _served_s = 0.0  # when the hub last served, or had an excuse
+    _failure = ""
+
+    async def _act(self) -> None:
+        spec, faults = self._spec, host_of(self._stage).cluster
+        match spec:
+            case wl.Partition():
+                ones, others = map(self._hosts, spec.between)
+                fault = faults.partition(
+                    ones, others, spec.how, one_way=spec.one_way, bytes_per_s=spec.bytes_per_s or 0
+                )
+                text = f"{(' to ' if spec.one_way else ' and ').join(spec.between)}: {spec.how}"
+                await self._last(text, fault, spec.for_s)
+            case wl.HostLoss():
+                (name,) = self._hosts(spec.what)
+                await self._last(f"host of {name} is lost", faults.host_lost(name), spec.for_s)
+            case wl.DiskHang():
+                (name,) = self._hosts(spec.what)
+                await self._last(f"disk of {name} hangs", faults.disk_hung(name), spec.for_s)
+            case wl.DatabaseFailover():
+                for text, how in (
+                    ("the primary database is lost", "drop"),
+                    ("its replica is promoted", "reject"),
+                ):
+                    fault = faults.partition(faults.hosts(wl.ALL_BACKENDS), [wl.DATABASE], how)
+                    await self._last(text, fault, spec.for_s / 2)
+            case _:
+                assert_never(spec)
+
+    def _hosts(self, role: str) -> list[str]:
+        chosen = self._draw.choice(self._stage.frontends) if role == wl.ANY_FRONTEND else role
+        return host_of(self._stage).cluster.hosts(chosen)
+
+    async def _last(self, text: str, fault: AbstractContextManager[None], for_s: float) -> None:
+        faults, settings = host_of(self._stage).cluster, self._stage.scenario.topology.cluster.backend
+        limit_s = RESUME_S + msgspec.convert(settings, BackendConfig).lease_s
+        self._mark(text, for_s)
+        faults.lasting += 1
+        with fault, suppress(TimeoutError):
+            async with asyncio.timeout(for_s):
+                if for_s > limit_s:
+                    await self._expect_payments(text, limit_s)
+                await asyncio.Future()
+        faults.lasting -= 1
+
+    async def _expect_payments(self, fault: str, limit_s: float) -> None:
+        """Returns at a violation. A probe that hangs does not hold up the next."""
+        clock, height = self._context.clock, await chain_of(self._stage).mine(1)
+        self._served_s, self._failure = clock.now_s(), "no answer"
+        while clock.now_s() < self._served_s + limit_s:
+            if self._is_excused() or not (pairs := await self._pairs()):
+                self._served_s = clock.now_s()
+            else:
+                self._context.background.begin(self._probe(*self._draw.choice(pairs), height), "probe")
+            await asyncio.sleep(PROBE_S)
+        self._ledger.violations.setdefault(RESUMES, []).append(
+            f"{wl.HUB}: {fault}, and though one backend could serve, none has for {limit_s:g} s: {self._failure}"
+        )
+
+    def _is_excused(self) -> bool:
+        """Whether no backend can serve, or a fault of another kind may keep it from that."""
+        faults, since_s = host_of(self._stage).cluster, self._context.clock.now_s() - PROBE_S
+        recent = (mark for mark in self._recorder.marks if (mark.until_s or mark.at_s) > since_s)
+        return not faults.can_serve or sum(mark.kind == "fault" for mark in recent) > faults.lasting
+
+    async def _pairs(self) -> list[tuple[str, str]]:
+        """Payers and payees, by the peers' own balances: the hub may not answer."""
+        pairs = []
+        for name in simulated_peers(self._stage):
+            with suppress(CallFailed):
+                for end in await calls(self._context.node(name)).channels(node_id=self._stage.hub_id):
+                    msat, pair = max(
+                        (end["local_msat"], (name, wl.HUB)), (end["remote_msat"], (wl.HUB, name))
+                    )
+                    if end["phase"] == "normal" and msat > SPARE * AMOUNT_MSAT:
+                        pairs.append(pair)
+        return pairs
+
+    async def _probe(self, payer: str, payee: str, height: int) -> None:
+        """A leader without a bitcoind still pays for a while, so it must also have seen the block at `height`."""
+        try:
+            if (await calls(self._context.node(wl.HUB)).getinfo())["block_height"] < height:
+                failure = f"the leader lacks block {height}"
+            else:
+                failure = await pay(self._ledger, payer, payee)
+        except CallFailed as error:
+            self._ledger.unknown(payer)
+            failure = str(error)
+        if failure:
+            self._failure = failure
+        else:
+            self._served_s = self._context.clock.now_s()
+            self._ledger.violations.setdefault(RESUMES, [])
