@@ -6,6 +6,18 @@ from typing import Generic, TypeVar
 
 T = TypeVar("T")
 
+CHUNK_SIZE = 200  # entries: about a millisecond
+
+
+async def collect(entries: Iterable[T]) -> list[T]:
+    """Make a list of a lazy iterable, and yield to the event loop after each chunk."""
+    made = []
+    for entry in entries:
+        made.append(entry)
+        if len(made) % CHUNK_SIZE == 0:
+            await asyncio.sleep(0)
+    return made
+
 
 async def in_batches(items: Iterable[T], a_turn: int) -> AsyncIterator[Sequence[T]]:
     """Yield the current items, a batch per loop iteration. Items that are removed meanwhile are included."""

@@ -74,10 +74,11 @@ async def dismiss(standby):
 
 
 class Relay:
-    """Between client and server. It drops the first message that contains `loses`, and tells the server nothing more."""
+    """Between client and server. From the first occurrence of `loses` on, the server gets nothing more."""
 
     def __init__(self, server, url, *, tells_client):
         self.loses = b""
+        self.round_trips = 0
         self.hides_process_id = False  # as a pooler does, which answers the login itself
         self._tells_client = tells_client
         self._target, self._sockets = str(server.directory / SOCKET), []
@@ -99,7 +100,9 @@ class Relay:
     def _carry(self, source, target, is_from_client):
         with contextlib.suppress(OSError):
             while data := source.recv(65536):
+                self.round_trips += is_from_client * data.count(b"S\0\0\0\4")  # Sync
                 if is_from_client and self.loses and self.loses in data:
+                    target.sendall(data.partition(self.loses)[0])
                     self.loses = b""
                     if self._tells_client:
                         source.shutdown(socket.SHUT_RDWR)

@@ -34,6 +34,8 @@ def light_store(config: BackendConfig) -> Store:
 class _SingleTransactionStore(SqliteStore):
     """Keeps one transaction open until the node stops, so a row that changes often is written once."""
 
+    has_reader = False
+
     def _prepare(self) -> None:
         super()._prepare()
         self._db.execute("PRAGMA synchronous=OFF")

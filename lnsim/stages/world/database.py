@@ -30,6 +30,8 @@ from node.runtime.runtime import Runtime
 class UnsyncedStore(SqliteStore):
     """Skips fsync, which a simulated kill does not depend on. The runtime simulates the disk's delay."""
 
+    has_reader = False
+
     def __init__(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         super().__init__(path)

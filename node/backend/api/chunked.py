@@ -1,26 +1,11 @@
-"""Builds and encodes long lists in chunks, so that they do not stall the event loop."""
-
-import asyncio
-from collections.abc import Iterable
-from typing import TypeVar
+"""Encodes long lists in chunks, so that they do not stall the event loop."""
 
 import msgspec
 
-T = TypeVar("T")
-
-CHUNK_SIZE = 200  # entries: about a millisecond
+from node.runtime.batched_iteration import CHUNK_SIZE as CHUNK_SIZE  # noqa: PLC0414 - released here
+from node.runtime.batched_iteration import collect as collect  # noqa: PLC0414 - released here
 
 encode = msgspec.json.encode
-
-
-async def collect(entries: Iterable[T]) -> list[T]:
-    """Make a list of a lazy iterable, and yield to the event loop after each chunk."""
-    made = []
-    for entry in entries:
-        made.append(entry)
-        if len(made) % CHUNK_SIZE == 0:
-            await asyncio.sleep(0)
-    return made
 
 
 async def encode_json(value: object) -> bytes:

@@ -11,6 +11,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import LAST, OfferRow, PagedQuery, PageRange, SqlTable, only
 from node.errors import ErrorCode, Refused
+from node.runtime.batched_iteration import collect
 from node.runtime.runtime import Runtime
 from node.wire.blinding import BlindedPath
 
@@ -107,9 +108,8 @@ class OfferTable(Generic[E]):
         return self.kept.get(key) or (None if row is None else self._decode_row(row))
 
     async def page(self, page: PageRange) -> list[E]:
-        await self._journal.stored()
-        query = partial(PagedQuery(self._table, "made").read, self._store, page)
-        return [self._decode_row(row) for row in await self._runtime.run_blocking("store", query)]
+        rows = await self._journal.read(partial(PagedQuery(self._table, "made").read, page=page))
+        return await collect(map(self._decode_row, rows))
 
     def _decode_row(self, row: OfferRow) -> E:
         entry = msgpack.decode(row.data, type=self._kind)

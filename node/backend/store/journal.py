@@ -7,17 +7,20 @@ busier the node is, the more steps share a sync, and commitments are signed at m
 import asyncio
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Protocol
+from typing import Protocol, TypeVar
 
 from node.backend.store.bulk import Statement, grouped
 from node.backend.store.store import Statements, Store, StoreUnavailable
+from node.backend.store.tables import RowReader
 from node.errors import FatalError
 from node.runtime import logs
 from node.runtime.histogram import FixedHistogram
 from node.runtime.runtime import Runtime
 
+T = TypeVar("T")
 Thunk = Callable[[], None]
 
+READER_LANE = "reader"
 RETRY_S = 0.25
 # Yield to the event loop after this many: a block may end a thousand channels at once, and payments go on
 # meanwhile.
@@ -193,6 +196,19 @@ class Journal:
         done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.reply(partial(_finish, done))
         await done
+
+    async def read(self, query: Callable[[RowReader], T]) -> T:
+        """Read for a report, without delaying a commit. It sees all that was decided so far, and perhaps more.
+
+        Reports share one thread, so a query should read one page. Raises what `Store.rows` raises.
+        """
+        await self.stored()
+        reader = self._store.reader
+        lane = "store" if reader is self._store else READER_LANE
+        found = await self._runtime.run_blocking(lane, partial(query, reader))
+        if self._began_s is not None:  # PostgreSQL may show a commit that its replica has not confirmed
+            await self.stored()
+        return found
 
     @property
     def is_settled(self) -> bool:

@@ -36,7 +36,8 @@ BEGIN = "INSERT INTO lease VALUES (true, 0, '', TIMESTAMPTZ '2000-01-01', 0)"
 # The first statement of every transaction: where it fails, all the others do. While a snapshot is held (pg_dump), every
 # old version of the row stays and a search would read them all; so the session remembers where the newest one lies.
 CREATE_TURN = """
-CREATE FUNCTION {name}(mine BIGINT, known BIGINT) RETURNS BIGINT LANGUAGE plpgsql SET enable_seqscan = off AS $$
+CREATE FUNCTION {name}(mine BIGINT, known BIGINT, is_next BOOLEAN DEFAULT false)
+RETURNS BIGINT LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
     seen lease%ROWTYPE;
     place TID := nullif(current_setting('lnnode.lease_row', true), '');
@@ -50,6 +51,9 @@ BEGIN
         UPDATE lease SET commits = commits + 1
         WHERE epoch = mine AND commits >= known AND until > clock_timestamp()
         RETURNING ctid, commits INTO place, counted;
+    END IF;
+    IF FOUND AND is_next AND counted > known + 1 THEN
+        RAISE EXCEPTION 'a later transaction came first' USING ERRCODE = 'serialization_failure';
     END IF;
     IF FOUND THEN
         PERFORM set_config('lnnode.lease_row', place::text, false);

@@ -9,7 +9,7 @@ from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Protocol
 
 from node.backend.store import migrations
-from node.backend.store.sqlite_store import DATABASE, LOCK_TIMEOUT_S, SqliteStore
+from node.backend.store.sqlite_store import DATABASE, LOCK_TIMEOUT_S, SqliteStore, is_open_in_this_process
 from node.backend.store.tables import META
 from node.backend.store.watermark import FILE as WATERMARK
 from node.config.model import BackendConfig
@@ -64,16 +64,16 @@ class _SqliteMeta:
     @contextmanager
     def _connection(self) -> Iterator[sqlite3.Connection]:
         uri = f"{self._path.absolute().as_uri()}?mode=rw"
+        in_use = f"{self._path}: a backend has it open, and its API does not answer; wait until it has started, or stop it"
+        if is_open_in_this_process(self._path):
+            raise Refused(in_use)
         try:
             with closing(sqlite3.connect(uri, uri=True, timeout=LOCK_TIMEOUT_S, isolation_level=None)) as db:
                 migrations.check_version(db.execute("PRAGMA user_version").fetchone()[0], str(self._path))
                 yield db
         except sqlite3.Error as error:
             if getattr(error, "sqlite_errorcode", 0) & 0xFF == sqlite3.SQLITE_BUSY:
-                raise Refused(
-                    f"{self._path}: a backend has it open, and its API does not answer; wait until it has "
-                    "started, or stop it"
-                ) from error
+                raise Refused(in_use) from error
             raise Refused(f"{self._path}: {error}; `lnnode doctor` shows why") from error
 
     def read(self, *patterns: str) -> dict[str, bytes]:

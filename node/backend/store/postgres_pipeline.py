@@ -1,4 +1,4 @@
-"""A transaction in libpq's pipeline mode: one round trip for all statements, and one for COMMIT.
+"""A transaction in libpq's pipeline mode: one round trip for all statements and their COMMIT.
 
 Psycopg's own pipeline has more round trips, and several times the CPU for each statement.
 """
@@ -8,7 +8,7 @@ from collections.abc import Generator, Iterable
 from itertools import count
 
 from psycopg import errors
-from psycopg.pq import ConnStatus, ExecStatus
+from psycopg.pq import ConnStatus, ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGconn, PGresult
 from psycopg.waiting import Ready, Wait
 
@@ -26,8 +26,11 @@ class PostgresPipeline:
         self._names: dict[str, bytes] = {}
         self._numbers = count()
 
-    def commit(self, statements: Iterable[Statement]) -> bytes | None:
-        """All or none of them, durably; the first value that one returned. Raises psycopg's errors."""
+    def commit(self, statements: Iterable[Statement], *, at_once: bool = False) -> bytes | None:
+        """All or none of them, durably; the first value that one returned. Raises psycopg's errors.
+
+        `at_once`: COMMIT does not wait for the statements' answers. The server skips it if one of them fails.
+        """
         commands = [(sql, *_dump_row(row)) for sql, row in statements]
         pgconn = self.db.pgconn
         try:
@@ -35,9 +38,12 @@ class PostgresPipeline:
             pgconn.send_query_params(b"BEGIN", None)
             for sql, values, formats in commands:
                 pgconn.send_query_prepared(self._prepare_statement(sql), values, formats)
+            if at_once:
+                pgconn.send_query_params(b"COMMIT", None)
             results = self._answers()
-            pgconn.send_query_params(b"COMMIT" if _error(results) is None else b"ROLLBACK", None)
-            results += self._answers()
+            if pgconn.transaction_status != TransactionStatus.IDLE:
+                pgconn.send_query_params(b"COMMIT" if _error(results) is None else b"ROLLBACK", None)
+                results += self._answers()
             pgconn.exit_pipeline_mode()
         except BaseException:
             self.db.close()  # nobody knows where in the exchange it stands

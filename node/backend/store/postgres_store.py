@@ -12,6 +12,7 @@ from node.backend.store.damage import damaged
 from node.backend.store.lease import LeaderLease, turn_of
 from node.backend.store.lease_deadline import taken_over
 from node.backend.store.postgres_pipeline import PostgresPipeline
+from node.backend.store.postgres_reader import PostgresReader
 from node.backend.store.postgres_session import POOLED, FsyncOff, is_pooled, session_on
 from node.backend.store.store import (
     SCHEMA,
@@ -21,7 +22,7 @@ from node.backend.store.store import (
     Store,
     StoreUnavailable,
 )
-from node.backend.store.tables import META, Parameters
+from node.backend.store.tables import META, Parameters, RowReader
 from node.errors import FatalError, Refused
 from node.runtime import logs
 from node.runtime.postgres import PostgresConnection, PostgresHosts, text_of
@@ -35,7 +36,18 @@ TRANSIENT_CLASSES = ("08", "25", "40", "53", "55", "57")
 CORRUPTED = ("XX001", "XX002")  # data, an index
 DISK_FULL = "53100"
 MAX_MIGRATION_SILENCE_S = 600.0  # one step may index a large table
-TURN = f"SELECT {turn_of(SCHEMA_VERSION)}(%s, %s)".encode()
+TURN = f"SELECT {turn_of(SCHEMA_VERSION)}(%s, %s, %s)".encode()
+# Each forward rewrites rows of these small tables. Free space in a page lets the server replace a row there without
+# a vacuum, and without touching the indexes. Truncating a table would lock out commits.
+_VACUUM = "autovacuum_vacuum_scale_factor=0.02", "autovacuum_vacuum_cost_delay=0", "vacuum_truncate=false"
+STORAGE = {
+    "channels": ("fillfactor=50", "toast_tuple_target=8160", *_VACUUM),
+    "sessions": ("fillfactor=50", *_VACUUM),
+    "forwards": _VACUUM,
+    "payment_parts": _VACUUM,
+    "days": ("fillfactor=50", *_VACUUM),
+    "lease": _VACUUM,
+}
 
 log = logs.get("store")
 
@@ -70,10 +82,27 @@ def _prepare(db: PostgresConnection) -> bytes | None:
             turn = leases.CREATE_TURN.format(name=turn_of(SCHEMA_VERSION))
             for statement in (*_translate_sql(SCHEMA).split(";"), leases.CREATE, leases.BEGIN, turn):
                 db.execute(statement.encode())
+            _set_storage(db)
             db.execute("INSERT INTO meta VALUES (%s, %s)", (VERSION_KEY, bytes([SCHEMA_VERSION])))
     migrations.check_version(_version(db), "database")  # an older one is migrated once we hold the lease
     row = db.execute("SELECT value FROM meta WHERE key = 'node_id'").fetchone()
     return None if row is None else bytes(row[0])
+
+
+def _set_storage(db: PostgresConnection) -> None:
+    """A parameter that the operator has set keeps its value."""
+    for table, wanted in STORAGE.items():
+        present = db.execute("SELECT unnest(reloptions) FROM pg_class WHERE oid = %s::regclass", (table,))
+        names = {option.partition("=")[0] for (option,) in present}
+        if missing := [option for option in wanted if option.partition("=")[0] not in names]:
+            db.execute(f"ALTER TABLE {table} SET ({', '.join(missing)})".encode())
+
+
+def _translate_error(error: psycopg.Error) -> Exception:
+    """Errors that are bugs of ours are returned unchanged."""
+    if error.sqlstate in CORRUPTED:
+        return damaged("database", text_of(error))
+    return StoreUnavailable(f"database: {text_of(error)}") if is_transient_error(error) else error
 
 
 def is_transient_error(error: psycopg.Error) -> bool:
@@ -107,9 +136,11 @@ class PostgresStore(Store):
         self._session = session_on(lease.servers, leases.STORE_NAME, lease.verify)
         self._pipeline: PostgresPipeline | None = None
         self._is_in_doubt = False  # a commit may be on the primary and not on its replica
+        self._is_repeating = False
         try:
             with self._session.use() as db:
                 self._upgrade(db)
+                self._reader = PostgresReader(lease, db, _translate_error)
         except (Refused, psycopg.Error):
             self._session.close()
             raise
@@ -131,6 +162,7 @@ class PostgresStore(Store):
             before, after = turn_of(version), turn_of(SCHEMA_VERSION)
             turn = db.execute(f"SELECT {before}(%s, %s)".encode(), (self.epoch, self._lease.commits))
             migrations.upgrade(version, run)
+            _set_storage(db)
             run(f"DROP FUNCTION {before}")
             db.execute(leases.CREATE_TURN.format(name=after).encode())
             run(META.put, (VERSION_KEY, bytes([SCHEMA_VERSION])))
@@ -147,12 +179,17 @@ class PostgresStore(Store):
         self.commits += 1
 
     def _transaction(self, db: PostgresConnection, statements: Statements) -> None:
-        """Commit in one pipeline: all statements are sent before the first answer is awaited."""
+        """Commit in one round trip, or in two after a failure.
+
+        A transaction that carries its COMMIT may reach the server long after we gave it up, so the server takes it
+        only as the very next one. A repeat does not know the count, and sends COMMIT once it has locked the lease.
+        """
         if self._pipeline is None or self._pipeline.db is not db:
-            self._pipeline = PostgresPipeline(db)
-        turn = TURN.decode(), (self.epoch, self._lease.commits)
+            self._pipeline, self._reader.writer = PostgresPipeline(db), db
+        is_first_try, self._is_repeating = not self._is_repeating, True
+        turn = TURN.decode(), (self.epoch, self._lease.commits, is_first_try)
         try:
-            commits = self._pipeline.commit((turn, *combined(statements)))
+            commits = self._pipeline.commit((turn, *combined(statements)), at_once=is_first_try)
         except psycopg.Error as error:
             if error.sqlstate == leases.ROLLED_BACK:
                 raise self._lease.went_back(db) from error
@@ -160,7 +197,11 @@ class PostgresStore(Store):
             raise
         assert commits is not None, "the turn returns its count, or raises"
         self._lease.commits = int(commits)
-        self._is_in_doubt = False
+        self._is_in_doubt = self._is_repeating = False
+
+    @property
+    def reader(self) -> RowReader:
+        return self._reader
 
     def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
         if self._is_in_doubt:
@@ -196,15 +237,12 @@ class PostgresStore(Store):
             return FatalError(
                 f"the database's disk is full: {text}; nothing is lost: make room, then start again"
             )
-        if code in CORRUPTED:
-            return damaged("database", text)
         if code == leases.RUN_OUT:
             self._session.disconnect()  # the lease may be renewed on another server by now
             return StoreUnavailable("the lease ran out while the database did not answer")
         if is_transient_error(error):
             self._session.disconnect()
-            return StoreUnavailable(f"database: {text}")
-        return error
+        return _translate_error(error)
 
     def backup(self, target: Path) -> None:
         raise Refused(
@@ -223,5 +261,6 @@ class PostgresStore(Store):
         return self._lease.failure
 
     def close(self) -> None:
+        self._reader.close()
         self._session.close()
         self._lease.release()

@@ -4,7 +4,9 @@ import contextlib
 import errno
 import os
 import sqlite3
+import threading
 from pathlib import Path
+from weakref import WeakValueDictionary
 
 from node.backend.store import migrations
 from node.backend.store.bulk import combined
@@ -16,8 +18,9 @@ from node.backend.store.store import (
     CommitPosition,
     Statements,
     Store,
+    StoreUnavailable,
 )
-from node.backend.store.tables import META, Parameters
+from node.backend.store.tables import META, Parameters, RowReader
 from node.errors import FatalError, Refused
 from node.runtime import portable
 from node.runtime.diagnosis.disk import DISK_FAULTS, disk_alarms, read_disks
@@ -30,25 +33,28 @@ BACKUP_PAGES = 256  # a megabyte at a time: a commit waits for one such step, ab
 BACKUP_PAUSE_S = 0.005  # while a commit is under way
 EPOCH, COMMITS = "epoch", "commits"
 
+# By device and inode. The file's lock keeps out other processes only.
+_open_stores: "WeakValueDictionary[tuple[int, int], SqliteStore]" = WeakValueDictionary()
+
 
 class SqliteStore(Store):
     """One database file, held exclusively: a second backend on the same file is refused."""
+
+    has_reader = True  # needs the write-ahead log, and commits that end their transaction
 
     def __init__(self, path: Path) -> None:
         """Open or create. Raises Refused where the file is in use, of a newer release, or no database of ours."""
         self._path = path
         _keep_private(path)
+        self._reader = _SqliteReader(path)
         try:
-            self._db = sqlite3.connect(
-                path,
-                timeout=LOCK_TIMEOUT_S,
-                isolation_level=None,
-                check_same_thread=False,
-                cached_statements=512,
-            )
+            self._db = _connect(path)
         except sqlite3.DatabaseError as error:
             raise _refusal(path, error) from error
+        self._file = _file_id(path)
         try:
+            if is_open_in_this_process(path):
+                raise _in_use(path)
             self._prepare()
             self.found = CommitPosition(self._number(EPOCH), self._number(COMMITS))
         except UnicodeDecodeError as error:  # SQLite's own message quotes the damaged schema
@@ -61,10 +67,12 @@ class SqliteStore(Store):
             self._db.close()
             raise
         self.epoch = self.found.epoch + 1
+        _open_stores[self._file] = self
 
     def _prepare(self) -> None:
         run = self._db.execute
-        run("PRAGMA locking_mode=EXCLUSIVE")
+        if not self.has_reader:
+            run("PRAGMA locking_mode=EXCLUSIVE")
         (version,) = run("PRAGMA user_version").fetchone()
         if version == 0 and run("SELECT count(*) FROM sqlite_master").fetchone() != (0,):
             raise Refused(f"{self._path}: belongs to another program; name another data_dir")
@@ -102,7 +110,7 @@ class SqliteStore(Store):
                     db.execute("ROLLBACK")
                 raise
         except sqlite3.DatabaseError as error:
-            self._explain(error)
+            _explain(self._path, error)
             raise
         self.commits += 1
 
@@ -110,18 +118,12 @@ class SqliteStore(Store):
         try:
             return self._db.execute(sql, parameters).fetchall()
         except sqlite3.DatabaseError as error:
-            self._explain(error)
+            _explain(self._path, error)
             raise
 
-    def _explain(self, error: sqlite3.DatabaseError) -> None:
-        """Raises Refused if it is a fault of the file or the disk; a bug of ours keeps its traceback."""
-        match _code(error):
-            case sqlite3.SQLITE_FULL:
-                raise FatalError(_full(self._path)) from error
-            case sqlite3.SQLITE_IOERR | sqlite3.SQLITE_READONLY | sqlite3.SQLITE_CANTOPEN:
-                raise FatalError(_disk_error(self._path, error, CHECK_THE_DISK)) from error
-            case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_NOTADB:
-                raise damaged(self._path, error) from error
+    @property
+    def reader(self) -> RowReader:
+        return self._reader if self.has_reader else self
 
     def _number(self, key: str) -> int:
         return int.from_bytes(self.meta(key) or b"", "big")
@@ -156,7 +158,73 @@ class SqliteStore(Store):
         return True  # the file is locked for as long as we live
 
     def close(self) -> None:
+        self._reader.close()
         self._db.close()
+        if _open_stores.get(self._file) is self:
+            del _open_stores[self._file]
+
+
+class _SqliteReader:
+    """A second connection, opened at its first use. `close` may come from any thread."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._db: sqlite3.Connection | None = None
+        self._is_closed = False
+        self._lock = threading.Lock()
+
+    def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
+        with self._lock:
+            if self._is_closed:
+                raise StoreUnavailable("database: the backend is stopping")
+            try:
+                if self._db is None:
+                    self._db = _connect(self._path, "rw")  # `ro` would not share the process's lock
+                    self._db.execute("PRAGMA query_only=ON")
+                return self._db.execute(sql, parameters).fetchall()
+            except sqlite3.DatabaseError as error:
+                if _code(error) in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_BUSY):  # as without a descriptor
+                    raise StoreUnavailable(f"{self._path}: {error}; try again") from error
+                _explain(self._path, error)
+                raise
+
+    def close(self) -> None:
+        self._is_closed = True
+        with self._lock:
+            if self._db is not None:
+                self._db.close()
+
+
+def is_open_in_this_process(path: Path) -> bool:
+    return path.exists() and _file_id(path) in _open_stores
+
+
+def _file_id(path: Path) -> tuple[int, int]:
+    status = path.stat()
+    return status.st_dev, status.st_ino
+
+
+def _connect(path: Path, mode: str = "rwc") -> sqlite3.Connection:
+    """`unix-excl` locks the file for this process, whose connections share the log's index in memory."""
+    return sqlite3.connect(
+        f"{path.absolute().as_uri()}?vfs=unix-excl&mode={mode}",
+        uri=True,
+        timeout=LOCK_TIMEOUT_S,
+        isolation_level=None,
+        check_same_thread=False,
+        cached_statements=512,
+    )
+
+
+def _explain(path: Path, error: sqlite3.DatabaseError) -> None:
+    """Raises Refused if it is a fault of the file or the disk; a bug of ours keeps its traceback."""
+    match _code(error):
+        case sqlite3.SQLITE_FULL:
+            raise FatalError(_full(path)) from error
+        case sqlite3.SQLITE_IOERR | sqlite3.SQLITE_READONLY | sqlite3.SQLITE_CANTOPEN:
+            raise FatalError(_disk_error(path, error, CHECK_THE_DISK)) from error
+        case sqlite3.SQLITE_CORRUPT | sqlite3.SQLITE_NOTADB:
+            raise damaged(path, error) from error
 
 
 def _keep_private(path: Path) -> None:
@@ -189,10 +257,7 @@ def _code(error: sqlite3.DatabaseError) -> int:
 def _refusal(path: Path, error: sqlite3.DatabaseError) -> Refused:
     code = _code(error)
     if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
-        return Refused(
-            f"{path}: another backend is running on it{_holder(path)}; stop that one first, or give this one a "
-            "data_dir of its own"
-        )
+        return _in_use(path)
     if code == sqlite3.SQLITE_FULL:
         return Refused(_full(path))
     if code in (sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_READONLY):
@@ -202,6 +267,13 @@ def _refusal(path: Path, error: sqlite3.DatabaseError) -> Refused:
     if code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_ERROR):  # the second: our tables are not in it
         return damaged(path, error)
     return Refused(_disk_error(path, error, CHECK_THE_DISK))
+
+
+def _in_use(path: Path) -> Refused:
+    return Refused(
+        f"{path}: another backend is running on it{_holder(path)}; stop that one first, or give this one a "
+        "data_dir of its own"
+    )
 
 
 def _disk_error(path: Path, error: sqlite3.DatabaseError, otherwise: str) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from node.backend.store.tables import META_OF_KEY, META_WITH_PREFIX, Parameters, only
+from node.backend.store.tables import META_OF_KEY, META_WITH_PREFIX, Parameters, RowReader, only
 from node.errors import ErrorCode, Refused
 
 SCHEMA_VERSION = 10
@@ -190,6 +190,11 @@ class Store(ABC):
     @abstractmethod
     def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
         """Read; only while nothing is being committed (at the start), or from the committing thread."""
+
+    @property
+    def reader(self) -> RowReader:
+        """For `Journal.read`: a connection of its own, which one other thread may use during commits."""
+        return self
 
     @abstractmethod
     def backup(self, target: Path) -> None:

@@ -628,6 +628,18 @@ class CountRow(NamedTuple):
 
 PAYMENT_COUNT = RowQuery(CountRow, "SELECT COUNT(*) FROM payments WHERE made > ? AND made <= ?")
 FORWARDED_SKIPPED = FORWARDED.query("WHERE number > ? AND number < ? ORDER BY number LIMIT 1 OFFSET ?")
+FORWARDED_SKIPPED_BACK = FORWARDED.query(
+    "WHERE number > ? AND number < ? ORDER BY number DESC LIMIT 1 OFFSET ?"
+)
+
+
+def forwarded_between(out_channels: int) -> PagedQuery[EndedForwardRow]:
+    """From one channel, above a number, to any of so many channels."""
+    return PagedQuery(
+        FORWARDED,
+        "number",
+        f"in_channel = ? AND number > ? AND out_channel + 0 IN ({', '.join('?' * out_channels)})",
+    )
 
 
 class RevocationLogExtentRow(NamedTuple):

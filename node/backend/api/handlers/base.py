@@ -1,7 +1,6 @@
 """The base class of API handlers, with the lookups that several subjects need."""
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from functools import partial
 from typing import Any, TypeVar
 
 from node.backend.api import arguments
@@ -104,8 +103,7 @@ class Handlers:
 
     async def _read(self, query: Callable[[RowReader], T]) -> T:
         """Run a query once all pending writes are stored."""
-        await self._node.journal.stored()
-        return await self._node.runtime.run_blocking("store", partial(query, self._node.store))
+        return await self._node.journal.read(query)
 
     async def _read_span(
         self, read: Callable[[PageRange], Awaitable[list[Entry]]], page: PageRange, number: str, time_s: str

@@ -1,7 +1,7 @@
 """API handlers: routing policies, the forwarding history and the HTLC interceptor."""
 
 import heapq
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from functools import partial
 from itertools import islice
 from typing import cast
@@ -20,12 +20,16 @@ from node.backend.store.tables import (
     FORWARDED_FROM,
     FORWARDED_IN_ORDER,
     FORWARDED_SKIPPED,
+    FORWARDED_SKIPPED_BACK,
     FORWARDED_TO,
     LAST,
     NOT_FORWARDED_IN_ORDER,
     EndedForwardRow,
+    PagedQuery,
     PageRange,
     RowReader,
+    forwarded_between,
+    only,
 )
 from node.channel.model import ENDED
 from node.errors import Invalid
@@ -50,6 +54,7 @@ from node.wire.ids import NodeId
 
 MAX_CHANNELS = 1_000  # of a filter
 ROWS_AT_ONCE = 100  # read from each channel of a filter
+SCANNED_AT_ONCE = 50_000  # forwards, with both filters: no index has the pairs
 
 ACTIONS = ("resume", "fail", "settle")
 
@@ -84,7 +89,12 @@ class ForwardHandlers(Handlers):
             if failed:
                 rows = await self._read(partial(NOT_FORWARDED_IN_ORDER.read, page=page))
                 return await collect(forward_info(EndedForwardRow(*row[1:-1])) for row in rows)
-            settled = await self._read(partial(_read_forwards, page, incoming, outgoing))
+            settled: list[EndedForwardRow] = []
+            rest: PageRange | None = page
+            while rest is not None and len(settled) < page.most:
+                rest = rest._replace(most=page.most - len(settled))
+                found, rest = await self._read(partial(_read_forwards, rest, incoming, outgoing))
+                settled += found
             return await collect(map(forward_info, settled))
 
         return await self._read_span(
@@ -275,22 +285,38 @@ def _channels(named: Sequence[str] | None, field: str) -> frozenset[int]:
 
 def _read_forwards(
     page: PageRange, incoming: frozenset[int], outgoing: frozenset[int], store: RowReader
-) -> list[EndedForwardRow]:
-    """Each channel's page from its index, merged. With both filters, it reads the incoming channels' forwards."""
+) -> tuple[list[EndedForwardRow], PageRange | None]:
+    """Each channel's page from its index, merged; and the range that is left to scan."""
     if not incoming and not outgoing:
-        return FORWARDED_IN_ORDER.read(store, page)
-    pages = FORWARDED_FROM if incoming else FORWARDED_TO
-    each = [_all_pages(partial(pages.read, store), page, channel) for channel in sorted(incoming or outgoing)]
-    merged = heapq.merge(*each, reverse=page.after is None)
-    return list(islice((row for row in merged if not outgoing or row.out_channel in outgoing), page.most))
+        return FORWARDED_IN_ORDER.read(store, page), None
+    pages, others, rest = FORWARDED_FROM if incoming else FORWARDED_TO, list[int](), None
+    if incoming and outgoing:
+        page, above, rest = _first_scan(page, store)
+        pages, others = forwarded_between(len(outgoing)), [above, *sorted(outgoing)]
+    each = [_all_pages(pages, store, page, channel, *others) for channel in sorted(incoming or outgoing)]
+    return list(islice(heapq.merge(*each, reverse=page.after is None), page.most)), rest
+
+
+def _first_scan(page: PageRange, store: RowReader) -> tuple[PageRange, int, PageRange | None]:
+    """The range of the first SCANNED_AT_ONCE forwards, the number that they are above, and the range of the others."""
+    query = FORWARDED_SKIPPED_BACK if page.after is None else FORWARDED_SKIPPED
+    beyond = only(query.read(store, page.after or 0, page.before, SCANNED_AT_ONCE))
+    if beyond is None:
+        return page, page.after or 0, None
+    if page.after is None:
+        return page, beyond.number, page._replace(before=beyond.number + 1)
+    return page._replace(before=beyond.number), page.after, page._replace(after=beyond.number - 1)
 
 
 def _all_pages(
-    read: Callable[[PageRange, int], list[EndedForwardRow]], page: PageRange, channel: int
+    pages: PagedQuery[EndedForwardRow], store: RowReader, page: PageRange, *parameters: int
 ) -> Iterator[EndedForwardRow]:
-    page = page._replace(most=ROWS_AT_ONCE)
-    while rows := read(page, channel):
+    page = page._replace(most=min(page.most, ROWS_AT_ONCE))
+    while True:
+        rows = pages.read(store, page, *parameters)
         yield from rows
+        if len(rows) < page.most:
+            return
         page = (
             page._replace(before=rows[-1].number)
             if page.after is None

@@ -37,7 +37,7 @@ def tomorrow(monkeypatch):
     def begin(steps):
         for module in (migrations, sqlite_store, postgres_store):
             monkeypatch.setattr(module, "SCHEMA_VERSION", SCHEMA_VERSION + 1)
-        turn = f"SELECT {postgres_store.turn_of(SCHEMA_VERSION + 1)}(%s, %s)".encode()
+        turn = f"SELECT {postgres_store.turn_of(SCHEMA_VERSION + 1)}(%s, %s, %s)".encode()
         monkeypatch.setattr(postgres_store, "TURN", turn)
         monkeypatch.setitem(migrations.MIGRATIONS, SCHEMA_VERSION, steps)
 
