@@ -150,7 +150,7 @@ class Node:
         runtime, journal, allowed = self.runtime, self.journal, self.config.allowance
         self.books = Accounting(runtime.now, journal)
         self.allowance = SpendingAllowance(runtime.now, journal, allowed.per_payment_sat, allowed.per_day_sat)
-        self.segments = ForwardSegments(runtime, journal, self.store, self.books.totals)
+        self.segments = ForwardSegments(runtime, journal, self.books.totals)
         self.idempotency = IdempotencyKeys(runtime, journal, self.store)
 
     def _build_channels(self, seed: bytes) -> None:
@@ -286,7 +286,6 @@ class Node:
             announcer.channel_of,
             announcer.short_channel_id,
             lambda payment: with_usable_paths(payment, self._secret, self.messenger.ways),
-            self.pathfinding.awaited_peers,
         )
         self.mission_control = MissionControlStore(journal, self.pathfinding.liquidity, self.sending.history)
         self.maintenance = MaintenanceSwitch(

@@ -34,6 +34,7 @@ __all__ = [
     "Route",
     "RouteHintChannel",
     "RouteRequest",
+    "direct_route",
     "fee_msat",
     "find_routes",
     "finding_routes",
@@ -77,6 +78,20 @@ def finding_routes(
             search.reserve((hop.short_channel_id, int(before.node_id > hop.node_id)), hop.amount_msat)
     plan = yield from RoutePlanner(search, request, channels).plan()
     return tuple(route_of(path, amount_msat, request.final_expiry_delta) for path, amount_msat in plan)
+
+
+def direct_route(request: RouteRequest) -> Route | None:
+    """The whole amount over a channel with the payee. No route is better, so it needs no search."""
+    if request.max_fee_msat < 0 or request.final_expiry_delta > request.max_expiry_delta:
+        return None
+    for channel in request.channels:
+        fits = max(1, channel.htlc_minimum_msat) <= request.amount_msat <= channel.spendable_msat
+        if fits and channel.node_id == request.destination and _may_start(request, channel):
+            hop = PathHop(
+                channel.node_id, channel.short_channel_id, request.amount_msat, request.final_expiry_delta
+            )
+            return (hop,)
+    return None
 
 
 def _find_circle(
@@ -130,12 +145,7 @@ def _first_hops(
         found += (
             channel
             for channel in batch
-            if (channel.node_id in topology.index or channel.node_id in ends)
-            and (channel.short_channel_id, int(request.source > channel.node_id))
-            not in request.excluded_channels
-            and (channel.node_id not in request.excluded_nodes or channel.node_id == request.destination)
-            and request.source not in request.excluded_nodes
-            and _is_allowed(request, request.source, channel.node_id)
+            if (channel.node_id in topology.index or channel.node_id in ends) and _may_start(request, channel)
         )
         if len(found) > MAX_FIRST_HOPS:
             found = nlargest(
@@ -143,6 +153,15 @@ def _first_hops(
             )
         yield 2 * len(batch)
     return found
+
+
+def _may_start(request: RouteRequest, channel: LocalChannel) -> bool:
+    return (
+        (channel.short_channel_id, int(request.source > channel.node_id)) not in request.excluded_channels
+        and (channel.node_id not in request.excluded_nodes or channel.node_id == request.destination)
+        and request.source not in request.excluded_nodes
+        and _is_allowed(request, request.source, channel.node_id)
+    )
 
 
 def _is_allowed(request: RouteRequest, source: bytes, target: bytes) -> bool:

@@ -60,12 +60,16 @@ class FakeChannel:
         self.slots -= 1
         return HtlcKey(channel_id, True, len(self.offers))
 
-    def free_slots(self):
-        return [self.slots]
-
-    def is_any_full(self):
-        yield 1
+    def is_full(self, channel_id):
         return not self.slots
+
+    def full_channels(self, request):
+        yield 1
+        return {} if self.slots else {bytes(32): PEER}
+
+    def awaited_peers(self, request, *, was_full):
+        yield 1
+        return (PEER,) if was_full and self.has_route else ()
 
     def track(self, route, *, is_in_flight):
         self.in_flight += 1 if is_in_flight else -1

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from node.backend.books.totals import DailyTotals
 from node.backend.store.bulk import Statement
@@ -25,8 +25,6 @@ from node.backend.store.report_queries import (
 from node.backend.store.store import Store, StoreUnavailable
 from node.backend.store.tables import FORWARD_SEGMENTS, LAST, SEGMENT_SUMS, RowReader, SegmentRow, only
 from node.runtime.runtime import Runtime
-
-T = TypeVar("T")
 
 # Commits wait for each query, so these keep one within some 20 ms.
 SEGMENT_FORWARDS = 10_000  # settled or failed, whichever are more
@@ -60,10 +58,9 @@ def next_segment(after: int, store: RowReader) -> tuple[int, list[Statement]] | 
 
 
 class ForwardSegments:
-    def __init__(self, runtime: Runtime, journal: Journal, store: Store, totals: DailyTotals) -> None:
+    def __init__(self, runtime: Runtime, journal: Journal, totals: DailyTotals) -> None:
         self._runtime = runtime
         self._journal = journal
-        self._store = store
         self._totals = totals
         self._last_number = 0  # of the newest segment
         self._due_count = 0  # look for a full segment once so many forwards have ended
@@ -95,7 +92,7 @@ class ForwardSegments:
 
     async def _catch_up(self) -> None:
         with suppress(StoreUnavailable):  # the next tick tries again
-            while segment := await self._read(partial(next_segment, self._last_number)):
+            while segment := await self._journal.read(partial(next_segment, self._last_number)):
                 self._last_number, statements = segment
                 for sql, row in statements:
                     self._journal.write(sql, *row)
@@ -104,18 +101,14 @@ class ForwardSegments:
     async def sums(self, period: Period) -> dict[int, ForwardSums]:
         """By short channel id. Raises what `Store.rows` raises."""
         after, sums = self._last_number, dict[int, ForwardSums]()
-        segments = await self._read(lambda store: SEGMENTS_OF_PERIOD.read(store, after, *period))
+        segments = await self._journal.read(lambda store: SEGMENTS_OF_PERIOD.read(store, after, *period))
         for query in _queries(segments, period):
-            _add_rows(sums, await self._read(query))
+            _add_rows(sums, await self._journal.read(query))
         while after < LAST:  # one round, unless the segments of an older database are still being written
-            last = await self._read(partial(segment_end, after)) or LAST
-            _add_rows(sums, await self._read(partial(_scan, after, last, period)))
+            last = await self._journal.read(partial(segment_end, after)) or LAST
+            _add_rows(sums, await self._journal.read(partial(_scan, after, last, period)))
             after = last
         return sums
-
-    async def _read(self, query: Callable[[RowReader], T]) -> T:
-        await self._journal.stored()
-        return await self._runtime.run_blocking("store", partial(query, self._store))
 
 
 def _queries(

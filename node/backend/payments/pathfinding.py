@@ -26,15 +26,18 @@ from node.payment import retries, send
 from node.payment.failure_analysis import LiquidityObservation
 from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.route import Route, direction, fee_msat
-from node.wire.ids import NodeId
+from node.wire.ids import ChannelId, NodeId
 
 BATCH, CHANNEL_US = 50, 20  # channels of ours that are read between two pauses, and what each takes
+SCAN_BATCH = 1_000  # channels that are only looked at, in a microsecond each
 # For the searches that say why there is no route.
 UNLIMITED_FEE_MSAT = 100_000_000
 SMALL_MSAT = 1_000
 
 PAYEE_OFFLINE = "no route: the payee is our peer, and is offline"
 REFUSED = "no route: a channel on the way lacks liquidity, or its peer is offline"  # a relay gives one failure for both
+
+ChannelTest = Callable[[ChannelRecord], bool]
 
 
 class RouteFinder:
@@ -63,18 +66,18 @@ class RouteFinder:
         """The routing graph as of the last `refreshing`."""
         return self._topology
 
-    def free_slots(self) -> list[int]:
-        """The free HTLC slots of each usable channel of ours."""
-        return [_free_slots(r.channel) for r in self._channels.by_id.values() if r.channel.is_usable]
+    def is_full(self, channel_id: ChannelId) -> bool:
+        record = self._channels.by_id.get(channel_id)
+        return record is not None and _is_full(record.channel)
 
-    def is_any_full(self) -> Work[bool]:
-        """Whether a usable channel of ours has no HTLC slot left."""
-        for number, batch in enumerate(batches(list(self._channels.by_id.values()), CHANNEL_US * BATCH)):
-            if number:
-                yield len(batch)
-            if any(each.channel.is_usable and not _free_slots(each.channel) for each in batch):
-                return True
-        return False
+    def full_channels(self, request: send.FindRoutes) -> Work[dict[ChannelId, NodeId]]:
+        """The channels that the payment might need, and that have no HTLC slot left; each with its peer."""
+        if request.route or self._direct_route(request):
+            return {}
+        yield from self.refreshing()
+        is_first_hop = self._first_hop_test(request)
+        full = yield from self._select(lambda record: is_first_hop(record) and _is_full(record.channel))
+        return {record.channel.channel_id: record.node_id for record in full}
 
     def find(
         self, request: send.FindRoutes, *, source: bytes | None = None, by_fee_alone: bool = False
@@ -88,9 +91,11 @@ class RouteFinder:
         """Routes, or why there are none. `source`: another node to start from, by its public channels."""
         if request.route:
             return (request.route,)
+        if source is None and (direct := self._direct_route(request)):
+            return (direct,)
         yield from self.refreshing()
-        local = yield from _read(
-            self._first_hops(request) if source is None else self._public_channels(source)
+        local = yield from (
+            self._first_hops(request) if source is None else _read(self._public_channels(source))
         )
         wanted = self._route_request(request, local, source, by_fee_alone=by_fee_alone)
         if local and wanted.max_parts > 1 and request.amount_msat <= retries.SMALL_PAYMENT_MSAT:
@@ -100,14 +105,22 @@ class RouteFinder:
                 return REFUSED
         if local and (found := (yield from self._routes(wanted))):
             return found
+        if source is None:  # also those that lead nowhere
+            local = yield from self._usable(self._allowed_test(request))
         most_msat = sum(channel.spendable_msat for channel in local)
-        if source is None and request.amount_msat > most_msat and request.destination in self._offline():
+        if source is None and request.amount_msat > most_msat and self._is_offline(request.destination):
             return PAYEE_OFFLINE
         if not local:
-            return f"no usable channel{self._offline_peers()}"
+            return "no usable channel" + (yield from self._offline_peers())
         if source is None and request.amount_msat > most_msat:
-            return f"our channels can send {most_msat} msat now, reserves kept back{self._offline_peers()}"
+            offline = yield from self._offline_peers()
+            return f"our channels can send {most_msat} msat now, reserves kept back{offline}"
         return (yield from self._why_no_route(wanted))
+
+    def _direct_route(self, request: send.FindRoutes) -> Route | None:
+        records = filter(self._allowed_test(request), self._channels.of_peer(NodeId(request.destination)))
+        local = [self._local(record, record.channel) for record in records if self._is_usable(record)]
+        return routes.direct_route(self._route_request(request, local)) if local else None
 
     def _waits_unsplit(self, request: send.FindRoutes) -> bool:
         """Whether a small payment that was refused whole had better pause. Parts of many could block all slots."""
@@ -119,18 +132,28 @@ class RouteFinder:
         is_busy = any((s.channel.short_channel_id, s.channel.direction) in self._busy_msat for s in refused)
         return request.pauses < (retries.UNSPLIT_PAUSES_IF_BUSY if is_busy else retries.UNSPLIT_PAUSES)
 
-    def awaited_peers(self, request: send.FindRoutes) -> Work[tuple[NodeId, ...]]:
+    def awaited_peers(self, request: send.FindRoutes, *, was_full: bool = False) -> Work[tuple[NodeId, ...]]:
         """After `search` found nothing: the peers of a route that there is once our channels are back and idle.
 
-        There are none if the payee itself is offline: that is reported at once, and its application can retry.
+        A payee that is offline is not awaited: that is reported at once, and its application can retry.
+        `was_full`: a channel had no slot during the search, and may have one by now.
         """
-        if request.destination in self._offline():
+        is_away = self._is_offline(request.destination)
+        if is_away and not was_full:
             return ()
-        now = yield from _read(self._first_hops(request))
-        later = yield from _read(self._first_hops(request, is_later=True))
-        if later == now:
+        is_first_hop = self._first_hop_test(request)
+        records = yield from self._select(
+            lambda record: (
+                is_first_hop(record)
+                and self._channels.availability(record) >= Availability.BACK_SOON
+                and (record.channel.is_usable or not is_away)
+            )
+        )
+        later = yield from _read(self._local(record, _once_idle(record.channel)) for record in records)
+        if not was_full and later == (yield from self._first_hops(request)):
             return ()
-        found = yield from self._routes(self._route_request(request, later))
+        wanted = self._route_request(request, later)
+        found = (direct,) if (direct := routes.direct_route(wanted)) else (yield from self._routes(wanted))
         return tuple(dict.fromkeys(NodeId(route[0].node_id) for route in found))
 
     def _route_request(
@@ -172,7 +195,7 @@ class RouteFinder:
         if found := (yield from self._routes(unlimited)):
             costs = f"one costs {sum(map(fee_msat, found))} msat"
             return f"no route within the fee limit of {wanted.max_fee_msat} msat; {costs}"
-        if wanted.destination in self._offline():
+        if self._is_offline(wanted.destination):
             return PAYEE_OFFLINE
         if self._is_disabled(wanted.destination):
             return "no route: the payee's channels are disabled, so it is probably offline"
@@ -181,19 +204,20 @@ class RouteFinder:
         small = replace(unlimited, amount_msat=min(wanted.amount_msat, SMALL_MSAT), pending=(), max_parts=1)
         if small.amount_msat < wanted.amount_msat and (yield from self._routes(small)):
             return "no route with enough liquidity"
-        return f"no route{self._offline_peers()}"
+        return "no route" + (yield from self._offline_peers())
 
-    def _offline(self) -> set[NodeId]:
-        """The offline peers with which we have open channels."""
-        return {each.node_id for each in self._channels.by_id.values() if _waits_for_peer(each.channel)}
+    def _is_offline(self, node_id: bytes) -> bool:
+        """Whether it is an offline peer with which we have an open channel."""
+        return any(_waits_for_peer(record.channel) for record in self._channels.of_peer(NodeId(node_id)))
 
     def _is_disabled(self, node_id: bytes) -> bool:
         """Whether the node has public channels, and none may be used towards it."""
         towards = self._topology.target == self._topology.index.get(node_id, -1)
         return bool(towards.any() and not self._topology.enabled[towards].any())
 
-    def _offline_peers(self) -> str:
-        count = len(self._offline())
+    def _offline_peers(self) -> Work[str]:
+        records = yield from self._select(lambda record: _waits_for_peer(record.channel))
+        count = len({record.channel.remote_node_id for record in records})
         return f"; {count} of our peers {'is' if count == 1 else 'are'} offline" if count else ""
 
     def refreshing(self) -> Work[None]:
@@ -205,18 +229,31 @@ class RouteFinder:
 
     def failure_code(self, request: send.FindRoutes) -> Work[ErrorCode]:
         """Why `search` found nothing."""
-        local = yield from _read(self._local_channels(request.first_channels, set()))
+        local = yield from self._usable(lambda record: _is_named(record, request.first_channels))
         most_msat = sum(each.spendable_msat for each in local)
-        if request.amount_msat <= most_msat or request.destination in self._offline():
+        if request.amount_msat <= most_msat or self._is_offline(request.destination):
             return ErrorCode.NO_ROUTE
         return ErrorCode.INSUFFICIENT_BALANCE
 
-    def _first_hops(
-        self, request: send.FindRoutes, *, is_later: bool = False
-    ) -> Iterable[routes.LocalChannel]:
+    def _first_hops(self, request: send.FindRoutes) -> Work[list[routes.LocalChannel]]:
+        return self._usable(self._first_hop_test(request))
+
+    def _first_hop_test(self, request: send.FindRoutes) -> ChannelTest:
+        """Most channels of an LSP lead to no other node, and their balances need not be computed."""
+        ends = {request.destination, *(hop.node_id for hint in request.route_hints for hop in hint)}
+        public, is_allowed = self._topology.index, self._allowed_test(request)
+        return lambda record: (
+            ((peer := record.channel.remote_node_id) in public or peer in ends) and is_allowed(record)
+        )
+
+    def _allowed_test(self, request: send.FindRoutes) -> ChannelTest:
+        """The only channel by which a circular payment can return is left out."""
         is_only_way_back = request.destination == self._node_id and len(request.route_hints) == 1
         last = {request.route_hints[0][0].short_channel_id} if is_only_way_back else set[int]()
-        return (self._later_channels if is_later else self._local_channels)(request.first_channels, last)
+        return lambda record: (
+            _is_named(record, request.first_channels)
+            and not (last and last & {record.channel.short_channel_id, record.channel.ready.remote_alias})
+        )
 
     def _public_channels(self, source: bytes) -> Iterable[routes.LocalChannel]:
         topology = copy(self._topology)
@@ -243,30 +280,26 @@ class RouteFinder:
 
         `first`: the channels that it may leave by, none for all. `last`: the one to come back to us by.
         """
-        local = tuple(self._local_channels(first, set()))
+        records = self._channels.of_peer(nodes[0]) if nodes else []
+        local = tuple(
+            self._local(r, r.channel) for r in records if _is_named(r, first) and self._is_usable(r)
+        )
         amount_msat = amount_msat or min_amount_along(self._topology, local, nodes)
         return route_along(self._topology, local, nodes, amount_msat, final_expiry_delta, last)
 
-    def _local_channels(self, wanted: tuple[int, ...], last: set[int]) -> Iterable[routes.LocalChannel]:
-        """Our usable channels with the aliases in `wanted`, or all if it is empty.
+    def _usable(self, is_wanted: ChannelTest) -> Work[list[routes.LocalChannel]]:
+        records = yield from self._select(lambda record: is_wanted(record) and self._is_usable(record))
+        return (yield from _read(self._local(record, record.channel) for record in records))
 
-        The channels in `last`, by which a circular payment is to return, are left out.
-        """
-        return (self._local(r, r.channel) for r in self._own(wanted, last, Availability.USABLE))
+    def _is_usable(self, record: ChannelRecord) -> bool:
+        return self._channels.availability(record) is Availability.USABLE
 
-    def _later_channels(self, wanted: tuple[int, ...], last: set[int]) -> Iterable[routes.LocalChannel]:
-        """The same once those that are back soon have returned, and the HTLCs in flight have settled."""
-        records = self._own(wanted, last, Availability.BACK_SOON)
-        return (self._local(record, _without_value_in_flight(record.channel)) for record in records)
-
-    def _own(self, aliases: tuple[int, ...], last: set[int], least: Availability) -> Iterable[ChannelRecord]:
-        return (
-            record
-            for record in list(self._channels.by_id.values())
-            if self._channels.availability(record) >= least
-            and (not aliases or record.channel.alias in aliases)
-            and last.isdisjoint((record.channel.short_channel_id, record.channel.ready.remote_alias))
-        )
+    def _select(self, is_wanted: ChannelTest) -> Work[list[ChannelRecord]]:
+        found: list[ChannelRecord] = []
+        for batch in batches(list(self._channels.by_id.values()), SCAN_BATCH):
+            found += filter(is_wanted, batch)
+            yield len(batch)
+        return found
 
     def _local(self, record: ChannelRecord, channel: model.Channel) -> routes.LocalChannel:
         return routes.LocalChannel(
@@ -338,19 +371,27 @@ class RouteFinder:
         )
 
 
-def _free_slots(channel: model.Channel) -> int:
+def _is_named(record: ChannelRecord, aliases: tuple[int, ...]) -> bool:
+    return not aliases or record.channel.alias in aliases
+
+
+def _is_full(channel: model.Channel) -> bool:
     """A quiescent channel counts as full, so that a payment without another route waits for it."""
-    return 0 if channel.is_paused else free_slots(channel)
+    return channel.is_usable and (channel.is_paused or not free_slots(channel))
 
 
 def _waits_for_peer(channel: model.Channel) -> bool:
     return is_offline(channel) and channel.link is not model.PeerConnectivity.ONLINE
 
 
-def _without_value_in_flight(channel: model.Channel) -> model.Channel:
-    """The channel with the room below max_htlc_value_in_flight_msat that it has once our HTLCs are resolved."""
-    limit_msat = channel.remote.max_htlc_value_in_flight_msat + channel.remote_view.offered_msat
-    return replace(channel, remote=replace(channel.remote, max_htlc_value_in_flight_msat=limit_msat))
+def _once_idle(channel: model.Channel) -> model.Channel:
+    """The channel with the slots, and the room below max_htlc_value_in_flight_msat, that our HTLCs now take."""
+    local, remote = channel.local_view, replace(channel.remote_view, offered_msat=0)
+    if not free_slots(channel):  # the fee for so many HTLCs may be much of the balance
+        local, remote = (
+            replace(view, offered_count=0, received_count=0, trimmed_count=0) for view in (local, remote)
+        )
+    return replace(channel, local_view=local, remote_view=remote)
 
 
 def _read(channels: Iterable[routes.LocalChannel]) -> Work[list[routes.LocalChannel]]:

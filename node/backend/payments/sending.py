@@ -1,7 +1,6 @@
 """Sends our payments: runs their state machines, and stores each with its HTLCs."""
 
 import asyncio
-from collections import deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import islice, pairwise
@@ -46,13 +45,16 @@ from node.payment.htlc import HtlcKey
 from node.payment.htlc_events import Change, HtlcEvent
 from node.payment.paused_payments import PausedPayments
 from node.payment.route import Route
+from node.payment.slot_queues import SlotQueues
 from node.runtime import logs
+from node.runtime.batched_iteration import collect
 from node.runtime.runtime import Runtime
 from node.wire.bolt4 import TemporaryChannelFailure
 from node.wire.ids import ChannelId, NodeId
 
 MAX_RUNNING = 10_000  # payments under way at once
 MAX_ENDED_KEPT = 1_000  # recent results cached, to avoid a database read
+OTHER_ROUTES_EVERY_S = 5.0  # the first in each queue for a slot looks whether another route has opened
 ANSWER_US = 500  # to build and offer the HTLCs that a search has found
 
 log = logs.get("send")
@@ -75,13 +77,11 @@ class AttemptEvent(NamedTuple):
 class Pathfinder(Protocol):
     """Finds routes, and learns from the results of attempts."""
 
-    def free_slots(self) -> list[int]:
-        """The free HTLC slots of each usable channel."""
-        ...
-
     def search(self, request: send.FindRoutes) -> Work[tuple[Route, ...] | str]: ...
     def failure_code(self, request: send.FindRoutes) -> Work[ErrorCode]: ...
-    def is_any_full(self) -> Work[bool]: ...
+    def is_full(self, channel_id: ChannelId) -> bool: ...
+    def full_channels(self, request: send.FindRoutes) -> Work[dict[ChannelId, NodeId]]: ...
+    def awaited_peers(self, request: send.FindRoutes, *, was_full: bool) -> Work[tuple[NodeId, ...]]: ...
     def learn(self, observations: tuple[Lesson, ...]) -> None: ...
     def track(self, route: Route, *, is_in_flight: bool) -> None: ...
     def channel_update(self, raw: bytes, node_id: bytes) -> None: ...
@@ -119,11 +119,6 @@ def _decode(row: PaymentRow) -> send.OutgoingPayment:
     return payment if payment.index else msgspec.structs.replace(payment, index=row.made)  # before schema 5
 
 
-def _awaits_nobody(_request: send.FindRoutes) -> Work[tuple[NodeId, ...]]:
-    yield 0
-    return ()
-
-
 class PaymentSender:
     """Implements `htlcs.OutgoingPaymentHandler`."""
 
@@ -139,13 +134,8 @@ class PaymentSender:
         channel_of: Callable[[int], ChannelId | None],
         short_channel_id: Callable[[int], int] = lambda alias: alias,
         with_usable_paths: Callable[[send.OutgoingPayment], send.OutgoingPayment] = lambda payment: payment,
-        awaited_peers: Callable[[send.FindRoutes], Work[tuple[NodeId, ...]]] = _awaits_nobody,
     ) -> None:
-        """`channel_of` resolves a short channel id or alias.
-
-        `short_channel_id` maps an alias to the real id. `awaited_peers` are those whose channels would give a
-        route if they were back, or had no HTLCs in flight.
-        """
+        """`channel_of` resolves a short channel id or alias. `short_channel_id` maps an alias to the real id."""
         self._runtime = runtime
         self._journal = journal
         self._books = books
@@ -155,7 +145,6 @@ class PaymentSender:
         self._channel_of = channel_of
         self._short_channel_id = short_channel_id
         self._with_usable_paths = with_usable_paths
-        self._awaited_peers = awaited_peers
         self._paused = PausedPayments()
         self._running: dict[bytes, PaymentRecord] = {}
         self._ended: dict[bytes, send.OutgoingPayment] = {}
@@ -163,8 +152,8 @@ class PaymentSender:
         self._parts: dict[HtlcKey, tuple[PaymentRecord, int]] = {}
         self._store: Store
         self._count = PaymentCountCache()
-        # searches that found nothing while a channel of ours had no slot: tried again once one is free
-        self._waiting: deque[tuple[PaymentRecord, send.FindRoutes]] = deque()
+        self._slots = SlotQueues()
+        self._other_routes_s = 0.0
         self._is_retrying = False
         self.history = PairHistory()
         self.searches = searches
@@ -391,27 +380,27 @@ class PaymentSender:
         return len(self._running)
 
     async def payments(
-        self, page: PageRange, *, by_index: bool = False, settled: bool = False
+        self, page: PageRange, *, by_index: bool = False, settled: bool = False, to_delete: bool = False
     ) -> list[tuple[int, send.OutgoingPayment]]:
         """A page of payments, each with its last change number, and paged by that.
 
         `by_index` pages by index and leaves out deleted payments. `settled` lists only settled ones, by
-        index.
+        index. `to_delete` reads between two commits, so that `delete` knows of every later change.
         """
-        await self._journal.stored()
         pages = SETTLED_PAYMENTS if settled else PAYMENTS_AS_MADE if by_index else PAYMENTS_IN_TURN
-        rows = await self._runtime.run_blocking("store", partial(pages.read, self._store, page))
-        return [(row.turn, _decode(row)) for row in rows]
+        if to_delete:
+            await self._journal.stored()
+            rows = await self._runtime.run_blocking("store", partial(pages.read, self._store, page))
+            return [(row.turn, _decode(row)) for row in rows]
+        rows = await self._journal.read(partial(pages.read, page=page))
+        return await collect((row.turn, _decode(row)) for row in rows)
 
     async def count(self) -> int:
         """The number of payments that `payments` lists by index."""
         return await self._count.read(self._books.numbers.draw(), self._count_between)
 
     async def _count_between(self, after: int, until: int) -> int:
-        await self._journal.stored()
-        (row,) = await self._runtime.run_blocking(
-            "store", partial(PAYMENT_COUNT.read, self._store, after, until)
-        )
+        (row,) = await self._journal.read(lambda reader: PAYMENT_COUNT.read(reader, after, until))
         return row.entries
 
     async def running(self) -> list[tuple[int, send.OutgoingPayment]]:
@@ -428,6 +417,10 @@ class PaymentSender:
                 self._advance(outgoing, timeout)
             elif (retry_s := outgoing.payment.retry_s) is not None and retry_s <= timeout.now_s:
                 self._retry(outgoing)
+        is_due = timeout.now_s >= self._other_routes_s
+        if is_due or not self._slots.by_channel:
+            self._other_routes_s = timeout.now_s + OTHER_ROUTES_EVERY_S
+        self._find_again(also_if_full=is_due)
 
     def channel_returned(self, peer: NodeId, node_id: NodeId) -> None:
         """Go on with the payments that wait for our channel with this peer. `node_id` is ours."""
@@ -537,6 +530,7 @@ class PaymentSender:
         payment = outgoing.payment
         if not payment.is_running:
             self._running.pop(payment.payment_hash, None)
+            self._slots.discard(payment.payment_hash)
             self._ended.pop(payment.payment_hash, None)  # the newest last
             self._ended[payment.payment_hash] = payment
             if len(self._ended) > MAX_ENDED_KEPT:
@@ -616,23 +610,26 @@ class PaymentSender:
             case _:
                 assert_never(effect)
 
-    def _find_again(self) -> None:
-        if self._waiting and not self._is_retrying:
+    def _find_again(self, *, also_if_full: bool = False) -> None:
+        if self._is_retrying or not self._slots.by_channel:
+            return
+        if due := [c for c in self._slots.by_channel if also_if_full or not self._pathfinder.is_full(c)]:
             self._is_retrying = True
-            self.searches.submit(self._retry_waiting())
+            self.searches.submit(self._retry_waiting(due, also_if_full=also_if_full))
 
-    def _retry_waiting(self) -> Work[None]:
+    def _retry_waiting(self, channel_ids: list[ChannelId], *, also_if_full: bool) -> Work[None]:
         """Give freed HTLC slots to the searches that have waited longest."""
+        queues = self._slots.by_channel
         try:
-            for _ in range(len(self._waiting)):
-                if not any(self._pathfinder.free_slots()):
-                    return
-                outgoing, request = self._waiting.popleft()
-                yield from self._search(outgoing, request)
-                if self._waiting and self._waiting[-1][0] is outgoing:
-                    return
+            for channel_id in channel_ids:
+                while channel_id in queues and (also_if_full or not self._pathfinder.is_full(channel_id)):
+                    payment_hash, request = self._slots.pop(channel_id)
+                    yield from self._search(self._running[payment_hash], request)
+                    if payment_hash in queues.get(channel_id, ()):
+                        break
         finally:
             self._is_retrying = False
+        self._find_again()  # a commit may have passed meanwhile
 
     def _find(self, outgoing: PaymentRecord, request: send.FindRoutes) -> None:
         self.searches.submit(self._search(outgoing, request))
@@ -641,31 +638,31 @@ class PaymentSender:
         """Search for routes in slices. The payment and our channels may change between slices."""
         if self.resting or not _wants_routes(outgoing.payment):
             return
-        was_full = yield from self._pathfinder.is_any_full()
+        full = yield from self._pathfinder.full_channels(request)
         found = (
             "" if _is_outdated(request, outgoing.payment) else (yield from self._pathfinder.search(request))
         )
-        code, is_full, peers = ErrorCode.NO_ROUTE, False, tuple[NodeId, ...]()
-        if isinstance(found, str):
+        code, peers = ErrorCode.NO_ROUTE, tuple[NodeId, ...]()
+        if found and isinstance(found, str):
             code = yield from self._pathfinder.failure_code(request)
-            is_full = yield from self._pathfinder.is_any_full()
-            if found and not (is_full or request.can_retry):
-                peers = yield from self._awaited_peers(request)
+            full |= yield from self._pathfinder.full_channels(request)
+            if not request.can_retry or (full and code is ErrorCode.INSUFFICIENT_BALANCE):
+                peers = yield from self._pathfinder.awaited_peers(request, was_full=bool(full))
         if self.resting or not _wants_routes(outgoing.payment):
             return
         if _is_outdated(request, outgoing.payment):
             self._channels.tell(partial(self._advance, outgoing, send.StartPayment(self._runtime.now())))
         elif not isinstance(found, str):
             self._on_routes_found(outgoing, found)
-        elif peers or (request.can_retry and not (is_full and code is ErrorCode.INSUFFICIENT_BALANCE)):
+        elif any(peer in peers for peer in full.values()):
+            best_first = sorted(full, key=lambda channel_id: full[channel_id] not in peers)
+            self._slots.add(outgoing.payment.payment_hash, request, best_first)
+            self._find_again()  # a slot may have come free during the search
+        elif peers or request.can_retry:
             cause = send.NoRouteFound(found, code, may_pass=True, awaited_peers=peers)
             self._channels.tell(
                 partial(self._advance, outgoing, send.PauseSearch(cause, self._runtime.now()))
             )
-        elif is_full:
-            self._waiting.append((outgoing, request))
-        elif was_full:
-            self._find(outgoing, request)
         else:
             self._channels.tell(partial(self._advance, outgoing, send.NoRouteFound(found, code)))
         yield ANSWER_US

@@ -170,7 +170,7 @@ class AttemptHandlers(Handlers):
         }
         while payment_hash is None and (
             page := await self._node.sending.payments(
-                PageRange(None, before, MAX_DETAILED_PAYMENTS), by_index=True
+                PageRange(None, before, MAX_DETAILED_PAYMENTS), by_index=True, to_delete=True
             )
         ):
             deleted += sum(delete(number, payment) for number, payment in page if wanted[payment.phase])
