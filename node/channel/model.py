@@ -524,6 +524,8 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     # the deferred close is due to the peer's error, which it would only repeat if we reestablished
     has_peer_error: bool = False
 
+    is_close_requested: bool = False  # by a command, so our commitment does not wait for a CPFP child
+
     # `funding`, its commitments and the totals are those of the current funding: see `node.channel.fundings`
     splicing: Splicing = NEVER_SPLICED
     quiescence: Quiescence | None = None

@@ -7,11 +7,20 @@ worst be refused; neither raises. The caller must run the effects in order.
 from functools import partial
 from typing import assert_never
 
+from msgspec.structs import replace
+
 from node.channel import chain, events, normal, opening, ready
 from node.channel.closing import shutdown
 from node.channel.closing import simple as closing_simple
 from node.channel.dual import dispatch as dual
-from node.channel.effects import CommandReply, DisconnectPeer, Effects, HtlcLockedIn, ReleaseContribution
+from node.channel.effects import (
+    CommandReply,
+    DisconnectPeer,
+    Effects,
+    HtlcLockedIn,
+    ReleaseContribution,
+    StoreChannel,
+)
 from node.channel.failing import fail, force_close, forget, rebroadcast_commitment, receive_error, warn
 from node.channel.fundings import fundings
 from node.channel.model import (
@@ -256,10 +265,11 @@ def _chain(
 
 
 def _force_close(ch: Channel, keys: ChannelKeys, command_id: int, reason: str) -> tuple[Channel, Effects]:
+    ch = replace(ch, is_close_requested=True)
     if ch.phase in OPENING:
         after, effects = forget(ch, reason)
     elif again := rebroadcast_commitment(ch, keys):
-        after, effects = ch, again
+        after, effects = ch, (StoreChannel(), *again)
     elif ch.phase in ENDED:
         raise Refused(f"the channel is {ch.phase.value}")
     else:

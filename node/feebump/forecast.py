@@ -92,6 +92,7 @@ class ForecastClose(Struct, frozen=True, kw_only=True):
     offered_sat: int = 0
     dust_sat: int = 0  # our HTLCs without an output
     htlcs: tuple[ForecastHtlc, ...] = ()
+    failing: tuple[HtlcAtStake, ...] = ()  # received, and get no preimage; our CPFP cannot know that
     splice: ReplaceableTx | None = None  # unconfirmed, and in conflict with the commitment
 
 
@@ -293,7 +294,8 @@ class _ForecastSimulation:
 
     def _request(self, close: ForecastClose) -> None:
         """Rebuild the commitment's CPFP request, whenever its HTLCs or their deadlines change."""
-        forecast_htlcs = (due for _, due in self._known_htlcs(close))
+        is_pinnable = close.is_ours and close.has_anchor and not close.is_zero_fee
+        forecast_htlcs = close.htlcs if is_pinnable else (due for _, due in self._known_htlcs(close))
         has_own_output = close.is_zero_fee and not close.is_ours and close.balance_sat > 0
         own_output = CandidateUtxo((close.channel_id, -2), close.balance_sat, CHANGE_SCRIPT)
         commitment = self._unconfirmed[close.channel_id] = CommitmentFeeRequest(
@@ -303,7 +305,8 @@ class _ForecastSimulation:
             fee_sat=close.fee_sat,
             is_ours=close.is_ours,
             balance_sat=close.balance_sat + close.offered_sat,
-            stakes=tuple(
+            stakes=close.failing
+            + tuple(
                 HtlcAtStake(h.sat, h.deadline_height, bool(h.locktime))
                 for h in forecast_htlcs
                 if h.deadline_height

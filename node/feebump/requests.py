@@ -1,6 +1,6 @@
 """Converts force-closing channels into the fee planner's requests for wallet funds."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Protocol
 
 from msgspec import Struct
@@ -10,8 +10,15 @@ from node.bitcoin.fees import commitment_weight
 from node.bitcoin.transaction import TRUC_VERSION, weight
 from node.channel.commitments import published
 from node.channel.fundings import close_fee_sat
-from node.channel.model import SAT, Channel, ChannelLifecycle
-from node.channel.onchain.claims import ClaimableOutput, anchor, claims, htlcs_at_stake, spendable_balance
+from node.channel.model import SAT, Channel, ChannelLifecycle, Htlc, UpdateState
+from node.channel.onchain.claims import (
+    ClaimableOutput,
+    anchor,
+    claims,
+    deadline_of,
+    htlcs_at_stake,
+    spendable_balance,
+)
 from node.crypto.derivation import ChannelKeys
 from node.feebump.claim_fees import fee_sat, input_weight
 from node.feebump.fee_inputs import CandidateUtxo
@@ -109,7 +116,9 @@ def _unconfirmed_commitment(
     record: KeyedChannel, channel: Channel, is_forward: IsForward
 ) -> UnconfirmedCommitment:
     tx = published(channel, record.keys) if channel.spent is None else channel.spent.tx
-    stakes = (HtlcAtStake(*each) for each in htlcs_at_stake(channel, is_forward))
+    stakes = [HtlcAtStake(*each) for each in htlcs_at_stake(channel, is_forward)]
+    if _is_ours(record.channel):
+        stakes += undecided_stakes(channel, channel.received.values())
     least_sat = _dust_limit_sat(channel)
     return UnconfirmedCommitment(
         record,
@@ -119,6 +128,18 @@ def _unconfirmed_commitment(
         spendable_balance(channel),
         _is_ours(channel),
     )
+
+
+def undecided_stakes(channel: Channel, received: Iterable[Htlc]) -> Iterator[HtlcAtStake]:
+    """The received HTLCs whose preimage may come once the peer has pinned our commitment."""
+    if channel.form.has_keyed_anchors:
+        for htlc in received:
+            if (
+                htlc.resolution is None
+                and htlc.state is UpdateState.COMMITTED
+                and htlc.cltv_expiry > channel.height
+            ):
+                yield HtlcAtStake(htlc.amount_msat // SAT, deadline_of(htlc, is_offered=False))
 
 
 def commitment_of(unconfirmed: UnconfirmedCommitment) -> CommitmentFeeRequest:

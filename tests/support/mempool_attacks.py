@@ -1,5 +1,7 @@
 """What a peer or a payee can do in the mempool of a `Rig`: pin, and compete for an output."""
 
+from contextlib import suppress
+
 from contract_kit import ANYONES, OP_TRUE, Tx, confirmed, send, spend
 from force_closes import seen
 from ledgers import ChainError
@@ -46,6 +48,18 @@ def pin_by_size(rig, coin):
     """A batched payout at 1 sat/vB, and then what still fits."""
     payout = spend(coin, first=[TxOut(330, ANYONES)] * PAYOUT_OUTPUTS, fee=100_000)
     pin_by_count(rig, send(rig.ledger, payout)[PAYOUT_OUTPUTS])
+
+
+def fill_cluster(rig, coin):
+    """As `pin_by_size`, up to the last virtual byte."""
+    dust = TxOut(330, ANYONES)
+    coin = send(rig.ledger, spend(coin, first=[dust] * PAYOUT_OUTPUTS, fee=100_000))[PAYOUT_OUTPUTS]
+    for vbytes in range(700, 0, -1):
+        count, rest = divmod(vbytes, 43)
+        with suppress(ChainError):
+            outputs = [*[dust] * count, TxOut(0, b"\x6a" + b"\x51" * rest)]
+            return send(rig.ledger, spend(coin, first=outputs, fee=1_000))
+    raise AssertionError("the cluster was full already")
 
 
 async def withdraw_to_anyone(rig, amount_sat):

@@ -7,7 +7,7 @@ decides about sweeps.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from enum import Enum
 from itertools import islice
 
@@ -31,6 +31,7 @@ from node.channel.onchain.spends import IRREVOCABLE_BLOCKS
 from node.errors import Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
+from node.wire.ids import ChannelId
 
 TRIED_S = 10.0  # the longest that a caller waits for the first broadcast
 AT_ONCE = 8  # concurrent rebroadcasts: a thousand closes leave thousands, and bitcoind has other callers
@@ -115,6 +116,9 @@ class _PendingTx:
 
 
 class TxPublisher:
+    # set by the sweeper: whether this channel's commitment may go out without a child now
+    may_send_alone: Callable[[ChannelId], Awaitable[bool]]
+
     def __init__(
         self,
         runtime: Runtime,
@@ -374,11 +378,18 @@ class TxPublisher:
             return False
         return bool(found)
 
+    async def _may_send_commitment(self, waiting: _PendingTx) -> bool:
+        channel = self._channel_of(waiting)
+        if channel is None or not await self.may_send_alone(channel.channel_id):
+            return False
+        # after the wait, in which the database may have turned out stale
+        return (
+            waiting.txid in self._waiting and self._broadcast_action(waiting.txid) is not BroadcastAction.DROP
+        )
+
     async def _try(self, txid: bytes) -> None:
         waiting = self._waiting.get(txid)
-        if waiting is None or (
-            waiting.why == COMMITMENT and self._broadcast_action(txid) is BroadcastAction.DROP
-        ):
+        if waiting is None or (waiting.why == COMMITMENT and not await self._may_send_commitment(waiting)):
             return
         try:
             await self._send(waiting)

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from node.feebump.claim_fees import INCREMENT_PER_KW, cpfp_estimate_per_kw, fee_sat
+from node.feebump.claim_fees import INCREMENT_PER_KW, TARGETS, cpfp_estimate_per_kw, fee_sat
 from node.feebump.fee_inputs import CandidateUtxo, FeeInputSelection, replacement_sat
 from node.feebump.planner.draft import PlanDraft, max_chain
 from node.feebump.planner.input_choice import InputChooser
@@ -19,6 +19,7 @@ from node.feebump.planner.releases import ReleasePlanner
 from node.feebump.planner.victims import VictimFinder, Victims
 
 DOUBT_FACTOR = 2  # of a feerate that pays the estimate and has missed a block
+MIN_CHILD_PER_KW = 500  # at less, the anchor alone would pay
 
 Funded = tuple[FeeInputSelection, tuple[ReplaceableTx, ...]]  # a bump's inputs and fee, and what it replaces
 
@@ -51,6 +52,27 @@ class BumpBuilder:
         if job.reaches(pending_bump.feerate_per_kw):
             self._draft.settled_txids |= {pending_bump.txid, *ancestry(pending_bump.inputs)}
         return pending_bump.fee_sat, sum(each.utxo.sat for each in pending_bump.inputs)
+
+    def add_first_child(self, job: BumpJob, budget_sat: int) -> int:
+        """Give a commitment that pays enough by itself a child, before the peer can pin it. Returns the fee."""
+        commitment, estimates = job.commitment, self._draft.planner_input.estimates
+        if (
+            commitment is None
+            or commitment.pending
+            or commitment.is_blocked
+            or commitment.outpoint in self._draft.plan.due
+        ):
+            return 0
+        if not commitment.needs_child(estimates[TARGETS[0]]):
+            return 0
+        # it pays for its own weight, whatever feerate the peer has given the commitment
+        feerate_per_kw = max(MIN_CHILD_PER_KW, min(estimates[TARGETS[0]], commitment.feerate_per_kw))
+        paid_sat = fee_sat(feerate_per_kw, commitment.weight) + commitment.anchor_sat
+        selection = self._inputs.select(replace(job, paid_sat=paid_sat), feerate_per_kw, budget_sat, ())
+        if selection is None or selection.feerate_per_kw < feerate_per_kw:
+            return 0
+        self._draft.add(job, selection, ())
+        return selection.fee_sat
 
     def _serve(
         self, job: BumpJob, budget_sat: int, goal_budget_sat: int, least_per_kw: int

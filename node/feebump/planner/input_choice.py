@@ -1,6 +1,7 @@
 """Chooses one fee bump's inputs and fee, for a feerate, a budget and the transactions that it replaces."""
 
 from collections.abc import Collection, Sequence
+from operator import attrgetter
 
 from msgspec.structs import replace
 
@@ -9,6 +10,7 @@ from node.bitcoin.transaction import MAX_TRUC_CHILD_WEIGHT, MAX_TRUC_WEIGHT
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.feebump.claim_fees import INCREMENT_PER_KW, fee_sat
 from node.feebump.fee_inputs import (
+    CHANGE_WEIGHT,
     MAX_CHANGE_OUTPUTS,
     MAX_STANDARD_WEIGHT,
     MIN_SPLIT_SAT,
@@ -85,6 +87,7 @@ class InputChooser:
         if replaced:  # RBF makes each output expensive, but evicted descendants need change to rebuild on
             is_parent = (
                 job.pending_bump is not None
+                and not (parent and parent.keeps_size)
                 and job.pending_bump.descendant_fee_sat > job.pending_bump.fee_sat
             )
             change_outputs = MAX_CHANGE_OUTPUTS // 2 if is_parent else 1
@@ -131,6 +134,10 @@ class InputChooser:
             fee_sat(requirement.feerate_per_kw, job.weight) - job.paid_sat, requirement.replaced_fee_sat
         )
         free = pool.confirmed(min(needed_sat + needed_sat // 8, requirement.max_fee_sat) + DUST_P2WPKH_SAT)
+        if own and job.commitment and job.deadline_height is not None and not job.is_release:
+            selection = self._same_size(requirement, own, replaced, free)
+            if job.commitment.keeps_size or (len(replaced) == 1 and suffices(requirement, selection)):
+                return selection
         if len(free) == 1 and not replaced:  # the usual case
             selection = spending(requirement, (free[0],))
             if (
@@ -148,6 +155,31 @@ class InputChooser:
                 requirement, selection, self._inputs_from(job, requirement, replaced, pool.largest())
             )
         return selection
+
+    def _same_size(
+        self,
+        requirement: FeeRequirement,
+        child: ReplaceableTx,
+        replaced: Sequence[ReplaceableTx],
+        free: Sequence[CandidateUtxo],
+    ) -> FeeInputSelection | None:
+        """Larger UTXOs in place of the child's own. A peer may have left no room in the cluster for more."""
+        candidates = {
+            *free,
+            *self._draft.pool.largest(),
+            *(coin.utxo for coin in child.inputs if not coin.ancestors),
+        }
+        victims = (
+            [coin.utxo for coin in tx.inputs if not coin.ancestors]
+            for tx in replaced
+            if tx.txid != child.txid
+        )
+        kept = [max(utxos, key=attrgetter("sat")) for utxos in victims if utxos]
+        bare_weight = requirement.weight - requirement.parent_weight + CHANGE_WEIGHT
+        weight = max(child.weight, bare_weight + sum(coin.utxo.weight for coin in child.inputs))
+        return select(
+            replace(requirement, max_weight=weight), kept, sorted(candidates, key=attrgetter("outpoint"))
+        )
 
     def _inputs_from(
         self,

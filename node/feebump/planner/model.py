@@ -5,7 +5,7 @@ from enum import Enum
 
 from msgspec import Struct
 
-from node.feebump.claim_fees import BARE_WEIGHT
+from node.feebump.claim_fees import BARE_WEIGHT, BUDGET_PERCENT, fee_sat
 from node.feebump.fee_inputs import (
     CHANGE_WEIGHT,
     P2WPKH_INPUT_WEIGHT,
@@ -60,6 +60,7 @@ class FeeRequest(Struct, frozen=True, kw_only=True):
     avoided: frozenset[bytes] = frozenset()  # txids: the mempool rejected it with an output of these
     pinned: frozenset[bytes] = frozenset()  # of those: it rejected a payment to ourselves from them too
     irreplaceable: frozenset[bytes] = frozenset()  # txids: it rejected the replacement of these
+    keeps_size: bool = False  # it rejected a larger replacement of our child, as in a full cluster
     is_blocked: bool = False  # nothing can be broadcast for it now, whatever the inputs
     is_truc: bool = (
         False  # of a zero-fee channel: version 3, so limited in size, and with confirmed UTXOs only
@@ -103,6 +104,14 @@ class CommitmentFeeRequest(FeeRequest, frozen=True, kw_only=True):
         """What the claims of its HTLCs weigh besides `claim_weight`: the rest of a batch of HTLC-successes."""
         has_batch = self.is_ours and not all(stake.is_offered for stake in self.stakes)
         return BARE_WEIGHT + WALLET_WEIGHT if has_batch else 0
+
+    def needs_child(self, feerate_per_kw: int) -> bool:
+        """Whether it is ours, can be pinned, and has HTLCs that are worth a child and their claims."""
+        if not self.is_ours or self.is_truc:
+            return False
+        net_sat = (stake.sat - fee_sat(feerate_per_kw, self.claim_weight(stake)) for stake in self.stakes)
+        budget_sat = sum(max(0, sat) for sat in net_sat) * BUDGET_PERCENT // 100
+        return budget_sat > fee_sat(feerate_per_kw, self.child_weight + self.claims_base_weight)
 
     def claim_weight(self, stake: HtlcAtStake) -> int:
         """What this HTLC's claim adds. Timeouts share a transaction only if they have the same expiry."""

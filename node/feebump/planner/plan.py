@@ -181,6 +181,8 @@ class _FeeAllocator:
                 self._plan.lacking_sat += job.need_sat
             if self._untimed:
                 self._keep_for(job, inputs_sat)
+        for job in self._timed:  # last, since these would confirm as they are
+            spare_sat -= self._builder.add_first_child(job, spare_sat)
 
     def _keep_for(self, job: BumpJob, inputs_sat: int) -> None:
         """Reserve what its later bumps may need, besides the inputs that it has."""

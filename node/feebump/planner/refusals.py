@@ -26,6 +26,7 @@ class _RuledOut(Struct, frozen=True):
     pinned: frozenset[bytes] = frozenset()
     irreplaceable: frozenset[bytes] = frozenset()
     is_rival_underpriced: bool = False
+    keeps_size: bool = False
 
 
 class MempoolRefusals:
@@ -69,6 +70,7 @@ class MempoolRefusals:
         return replace(
             request,
             pending=pending,
+            keeps_size=ruled_out.keeps_size,
             avoided=request.avoided | ruled_out.avoided,
             pinned=request.pinned | ruled_out.pinned,
             irreplaceable=request.irreplaceable | ruled_out.irreplaceable,
@@ -81,6 +83,8 @@ def _without_way(ruled_out: _RuledOut, bump: PlannedBump) -> _RuledOut:
     kept = {coin.utxo.outpoint for tx in bump.replaces for coin in tx.inputs}
     unconfirmed = [utxo.outpoint for utxo in bump.selection.inputs if utxo.ancestor_weight]
     parents = {txid for txid, _ in set(unconfirmed) - kept or unconfirmed}
+    if not ruled_out.keeps_size and _enlarges_child(bump):
+        return replace(ruled_out, keeps_size=True)
     if parents:
         pinned = ruled_out.pinned | parents if bump.is_release else ruled_out.pinned
         return replace(ruled_out, avoided=ruled_out.avoided | parents, pinned=pinned)
@@ -93,3 +97,13 @@ def _without_way(ruled_out: _RuledOut, bump: PlannedBump) -> _RuledOut:
     if bump.htlcs and pending and pending.is_rival and pending.descendant_fee_sat > pending.fee_sat:
         return replace(ruled_out, is_rival_underpriced=True)
     return ruled_out
+
+
+def _enlarges_child(bump: PlannedBump) -> bool:
+    child = None if bump.commitment is None or bump.is_release else bump.commitment.pending
+    if child is None or child.is_rival:
+        return False
+    inputs_weight = sum(utxo.weight for utxo in bump.selection.inputs)
+    return len(bump.selection.change_sat) > 1 or inputs_weight > sum(
+        coin.utxo.weight for coin in child.inputs
+    )

@@ -36,10 +36,12 @@ from node.channel.onchain.spends import breach_awaiting_log
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.feebump.claim_fees import MAX_FEERATE_PER_KW, TARGETS, is_urgent, no_deadline_feerate_per_kw
-from node.feebump.planner.model import ChannelExposure
+from node.feebump.lone_commitment import waits_for_child
+from node.feebump.planner.model import ChannelExposure, CommitmentFeeRequest
 from node.feebump.planner.plan import CLOSE_WEIGHT
 from node.feebump.requests import (
     UnconfirmedCommitment,
+    commitment_of,
     exposure_of,
     has_unconfirmed_commitment,
     needs_wallet,
@@ -54,6 +56,7 @@ from node.schema.closing import SweepInfo
 from node.wire.ids import ChannelId
 
 AT_ONCE = 8  # sweeps that share one commit of the database
+CHILD_WAIT_S = 2.0  # that a commitment waits for a round, which a wallet may hold up
 BUMP_ANSWER_S = 20.0  # that `bump` waits for its round
 MAX_ESTIMATE_AGE_S = 3_600.0  # for which an estimate stands in for one that bitcoind no longer has
 MAX_RETRY_PAUSE = 12  # calls of `retry`: a round derives the claims of every closed channel
@@ -140,6 +143,7 @@ class Sweeper:
         self._is_running = self._is_asked = False
         self._rounds: asyncio.Task[None] | None = None
         self._put_off = 0  # height at which uncontested sweeps began to wait for a batch
+        publisher.may_send_alone = self._may_send_alone
 
     def start(self, height: int) -> None:
         self._height = self._sweeps.start_height = height
@@ -160,6 +164,33 @@ class Sweeper:
         if has_unconfirmed_commitment(channel):
             return bool(unconfirmed_commitment(record, partial(self._is_forward, channel)).stakes)
         return any(each.deadline_height and needs_wallet(record, each) for each in self._claims(record))
+
+    async def _may_send_alone(self, channel_id: ChannelId) -> bool:
+        """Whether the publisher may broadcast our commitment. A running round first tries that with a child."""
+        try:
+            if self._pinnable(channel_id) is not None and self._is_running and self._rounds is not None:
+                await asyncio.wait({self._rounds}, timeout=CHILD_WAIT_S)
+            commitment = self._pinnable(channel_id)
+            if commitment is None or self._channels.closing[channel_id].channel.is_close_requested:
+                return True
+            next_block_per_kw = self._estimates.get(TARGETS[0], commitment.feerate_per_kw + 1)
+            height = self._channels.closing[channel_id].channel.height
+            return not waits_for_child(commitment, next_block_per_kw, height)
+        except Exception:  # a bug here must not keep a commitment back
+            log.exception("internal_error", channel=channel_id.hex())
+            return True
+
+    def _pinnable(self, channel_id: ChannelId) -> CommitmentFeeRequest | None:
+        """Our commitment, if it has HTLCs at stake and no mempool has a close yet."""
+        record = self._channels.closing.get(channel_id)
+        if (
+            record is None
+            or record.channel.spent is not None
+            or not (record.channel.offered or record.channel.received)
+        ):
+            return None
+        ours = unconfirmed_commitment(record, partial(self._is_forward, record.channel))
+        return commitment_of(ours) if ours.anchor and ours.stakes and not ours.is_truc else None
 
     async def bump(self, record: ChannelRecord, feerate_per_kw: int) -> None:
         """Set a minimum feerate for the channel's sweeps, and for its commitment if unconfirmed.

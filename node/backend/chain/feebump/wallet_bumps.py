@@ -433,6 +433,8 @@ class WalletFeeBumper:
         tx = await self._signed_release(anchor, bump, demand)
         if not await self._may_broadcast(stuck):
             return None
+        if stuck.record.channel.depth:  # its input is there, and it must not go out before its child
+            return await self._send_release(tx, bump)
         try:
             with disputes_as_rejections():
                 await self._client.send_raw_transaction(stuck.tx)

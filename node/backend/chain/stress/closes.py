@@ -10,6 +10,7 @@ from node.channel.model import OPENING, SAT, Channel, ChannelLifecycle, FulfillR
 from node.channel.onchain.claims import claims, deadline_of
 from node.feebump.forecast import ForecastClose, ForecastHtlc
 from node.feebump.planner.model import ReplaceableTx
+from node.feebump.requests import undecided_stakes
 from node.payment.htlc import HtlcKey
 from node.wire.ids import ChannelId
 
@@ -98,6 +99,11 @@ class CloseModeler:
         sides += [(h, False, h.amount_msat >= limits.received_msat) for h in received]
         count = sum(has_output for _, _, has_output in sides)
         forecast_htlcs = [(self._due(ch, h, is_offered=o, is_ours=is_ours), has) for h, o, has in sides]
+        failing = (
+            h
+            for h, o, has in sides
+            if has and not o and self._due(ch, h, is_offered=o, is_ours=is_ours) is None
+        )
         fee_sat = commitment_fee_sat(form, feerate_per_kw, count)
         cost_sat = fee_sat + 2 * form.anchor_sat
         least_sat = (ch.local if is_ours else ch.remote).dust_limit_sat
@@ -122,6 +128,7 @@ class CloseModeler:
                 due.sat for due, has_output in forecast_htlcs if due and due.is_claimed and not has_output
             ),
             htlcs=tuple(due for due, has_output in forecast_htlcs if due and has_output),
+            failing=tuple(undecided_stakes(ch, failing)) if is_ours else (),
             splice=_pending_splice(ch),
         )
 

@@ -1,0 +1,22 @@
+"""When our commitment may be broadcast without a CPFP child.
+
+Once the peer has it, the peer can fill its cluster, and no child of ours fits any more. A child that is there
+first can still be replaced.
+"""
+
+from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS, MIN_DELTA_BLOCKS, REORGANISATION_BLOCKS
+from node.feebump.planner.model import CommitmentFeeRequest, HtlcAtStake
+
+
+def waits_for_child(commitment: CommitmentFeeRequest, next_block_per_kw: int, height: int) -> bool:
+    """Whether to keep it back while the wallet cannot pay a child: until half of its HTLCs' value is due."""
+    if commitment.feerate_per_kw >= next_block_per_kw or not commitment.needs_child(next_block_per_kw):
+        return False
+    # the peer chooses the expiry of small ones, too
+    later = tuple(stake for stake in commitment.stakes if height < _close_height(stake))
+    return 2 * sum(stake.sat for stake in later) > sum(stake.sat for stake in commitment.stakes)
+
+
+def _close_height(stake: HtlcAtStake) -> int:
+    blocks = MIN_DELTA_BLOCKS if stake.is_offered else CLOSE_FOR_FULFILLED_BLOCKS
+    return stake.deadline_height + REORGANISATION_BLOCKS - blocks
