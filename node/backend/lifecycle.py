@@ -67,7 +67,9 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
             resume=lambda: announcer.resume(channels.by_id.values()),
             timers={SLOW: announcer.on_tick},
         ),
-        LifecycleHooks(node.interceptor.load, timers={TICK: node.interceptor.on_tick}),
+        LifecycleHooks(
+            node.interceptor.load, resume=node.interceptor.hold_again, timers={TICK: node.interceptor.on_tick}
+        ),
         LifecycleHooks(node.lsp.load, resume=node.lsp.resume, timers={TICK: node.lsp.on_tick}),
         # undecided HTLCs, once the announcer knows the short channel ids and the LSP its orders
         LifecycleHooks(resume=channels.resume_htlcs),

@@ -1,13 +1,14 @@
 """The HTLC interceptor: holds forwards until an API client resumes, fails or settles them.
 
-A held forward is an unanswered received HTLC, which its channel has stored already. After a crash it is
-intercepted again, even if an answer was on its way and not yet stored.
+A held forward is an unanswered received HTLC, which its channel has stored already. The client may have paid for
+it, so its key is stored too: a start holds it again without the checks for new HTLCs, even if its channel has closed.
 """
 
 import asyncio
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
+import msgspec
 from msgspec.structs import replace
 
 from node.backend.channels.channels import ChannelRecord
@@ -17,7 +18,8 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
 from node.channel import effects as fx
-from node.channel.deadlines import LAST_CLAIM_BLOCKS
+from node.channel.deadlines import LAST_CLAIM_BLOCKS, MAX_EXPIRY_BLOCKS
+from node.channel.model import ENDED
 from node.crypto.hashes import sha256
 from node.errors import AlreadyDone, DoesNotExist, Invalid
 from node.payment import relay
@@ -28,6 +30,7 @@ from node.waits.wait_table import WaitKind
 from node.wire.bolt4 import TemporaryChannelFailure
 
 KEY = "interceptor"  # stored while an interceptor is in use
+HELD_PREFIX = "intercepted:"  # of keys in the table `meta`; each value is an HtlcKey
 # How long held forwards wait for the interceptor to reconnect. When we restart, its stream ends a moment
 # before we do, and its last answer may be lost.
 RETURN_S = WaitKind.INTERCEPTOR_RETURN.deadline.s
@@ -51,6 +54,15 @@ class HeldForward(NamedTuple):
         return self.htlc.cltv_expiry - LAST_CLAIM_BLOCKS
 
     @property
+    def is_on_chain(self) -> bool:
+        return self.record.channel.phase in ENDED
+
+    @property
+    def last_height(self) -> int:
+        """When we stop holding it. After a force close, failing it back saves nothing."""
+        return self.htlc.cltv_expiry if self.is_on_chain else self.release_height
+
+    @property
     def is_open(self) -> bool:
         """Whether the HTLC is still unresolved."""
         pending = self.record.channel.received.get(self.htlc.key.htlc_id)
@@ -68,6 +80,8 @@ class HtlcInterceptor:
         self._htlcs = htlcs
         self._receiving = receiving
         self._held: dict[HtlcKey, HeldForward] = {}
+        htlcs.intercepted = self._held.keys()
+        self._stored: list[HtlcKey] = []  # from `load` until `hold_again`
         self._unsent: dict[HtlcKey, None] = {}
         self._wake = asyncio.Event()
         self._settling = asyncio.Lock()
@@ -77,6 +91,16 @@ class HtlcInterceptor:
     def load(self, store: Store) -> None:
         if store.meta(KEY) is not None:
             self._htlcs.intercept = self._take
+        self._stored = [msgspec.msgpack.decode(each, type=HtlcKey) for each in store.meta_values(HELD_PREFIX)]
+
+    def hold_again(self) -> None:
+        """At a start, before the undecided HTLCs are processed."""
+        stored, self._stored = self._stored, []
+        for key in stored:
+            if (found := self._htlcs.reopen(key)) is None:
+                self._release(key)
+            else:
+                self._held[key] = HeldForward(*found)
 
     @property
     def held(self) -> list[HeldForward]:
@@ -97,12 +121,14 @@ class HtlcInterceptor:
             opened.next_onion is None
             or None in (payload.short_channel_id, payload.amt_to_forward, payload.outgoing_cltv_value)
             or self._htlcs.late_height >= held.release_height
+            or htlc.cltv_expiry > self._htlcs.late_height + MAX_EXPIRY_BLOCKS
         ):
             return False
         if htlc.key not in self._held and len(self._held) >= MAX_HELD:
             self._htlcs.fail(FailHtlc(htlc.key, relay.refuse(opened).reason))
             return True
         self._held[htlc.key] = held
+        self._journal.write(META.put, _row_key(htlc.key), msgspec.msgpack.encode(htlc.key))
         self._unsent[htlc.key] = None
         self._wake.set()
         return True
@@ -122,8 +148,10 @@ class HtlcInterceptor:
                 while self._unsent:
                     key = next(iter(self._unsent))
                     del self._unsent[key]
-                    if key in self._held:
-                        yield self._held[key]
+                    held = self._held.get(key)
+                    # the client may pay for what it is told, so there must be time to claim it
+                    if held is not None and self._htlcs.late_height < held.release_height:
+                        yield held
                 self._wake.clear()
                 try:
                     await asyncio.wait_for(self._wake.wait(), KEEPALIVE_S)
@@ -135,14 +163,14 @@ class HtlcInterceptor:
 
     def on_tick(self) -> None:
         """Fail back forwards near their expiry, and stop intercepting if the listener has not returned."""
-        if self._htlcs.intercept is None:
-            return
         for key, held in list(self._held.items()):
             if not held.is_open:
-                del self._held[key]
-            elif self._htlcs.late_height >= held.release_height:
+                self._release(key)
+            elif self._htlcs.late_height >= held.last_height:
                 log.warning("never_decided", payment_hash=held.htlc.payment_hash.hex())
                 self.fail(key)
+        if self._htlcs.intercept is None:
+            return
         now_s = self._runtime.monotonic()
         if self._left_s is None:
             self._left_s = now_s
@@ -150,12 +178,12 @@ class HtlcInterceptor:
             self._end()
 
     def _end(self) -> None:
-        """Stop intercepting, and forward the held HTLCs as usual."""
+        """Stop intercepting, and forward the held HTLCs as usual. Those of closed channels can still be settled."""
         log.info("nobody_decides_about_forwards", held=len(self._held))
         self._htlcs.intercept = None
         self._journal.write(META.delete, KEY)
-        waiting, self._held = self._held, {}
-        for held in waiting.values():
+        for held in [each for each in self._held.values() if not each.is_on_chain]:
+            self._release(held.htlc.key)
             if held.is_open:
                 self._htlcs.htlc_ready(held.record, held.effect, held.opened)
 
@@ -205,8 +233,13 @@ class HtlcInterceptor:
 
     def _pop(self, key: HtlcKey) -> HeldForward:
         held = self._get(key)
-        del self._held[key]
+        self._release(key)
         return held
+
+    def _release(self, key: HtlcKey) -> None:
+        self._held.pop(key, None)
+        self._unsent.pop(key, None)
+        self._journal.write(META.delete, _row_key(key))
 
     def check_listener(self) -> None:
         """Raises AlreadyDone if an interceptor is connected already."""
@@ -214,3 +247,7 @@ class HtlcInterceptor:
             raise AlreadyDone(
                 "an HTLC interceptor is connected already; the limit is one, so close that stream first"
             )
+
+
+def _row_key(key: HtlcKey) -> str:
+    return f"{HELD_PREFIX}{key.channel_id.hex()}:{key.htlc_id}"

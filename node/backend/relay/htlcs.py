@@ -138,6 +138,7 @@ class HtlcSwitch:
         # received before the restart; they wait for the peer's channel_reestablish
         self._unconfirmed: dict[ChannelRecord, list[tuple[fx.HtlcLockedIn, relay.DecodedOnion | None]]] = {}
         self.intercept: Intercept | None = None
+        self.intercepted: Collection[HtlcKey] = ()
         self.refuses_new = False  # in maintenance
         self._is_expected = is_expected
         self.height = 0
@@ -197,6 +198,25 @@ class HtlcSwitch:
             for effect in unprocessed_htlcs(record.channel):
                 yield HtlcKey(channel_id, False, effect.htlc.id), effect.htlc
 
+    def reopen(
+        self, key: HtlcKey
+    ) -> tuple[ChannelRecord, fx.HtlcLockedIn, relay.IncomingHtlc, relay.DecodedOnion] | None:
+        """At a start, decode an HTLC that was accepted before. None if it is decided, or may be in a newer database."""
+        pending = self._htlcs.received(key)
+        if pending is None or pending.resolution is not None or not pending.onion:
+            return None
+        record = self._channels.by_id[key.channel_id]
+        htlc = _incoming(record, pending)
+        opened = self._peeler.peel(record, htlc)
+        if record.channel.is_stale or not isinstance(opened, relay.DecodedOnion):
+            return None
+        opened = self._admit(htlc, opened)
+        return (
+            (record, fx.HtlcLockedIn(pending), htlc, opened)
+            if isinstance(opened, relay.DecodedOnion)
+            else None
+        )
+
     def replay_settlement(self, effect: SettleHtlc) -> None:
         """As `settle`, at a start: an internal error is logged, and the node still starts."""
         if (record := self._channels.by_id.get(effect.key.channel_id)) is not None:
@@ -227,8 +247,8 @@ class HtlcSwitch:
         if self.resting or record.channel.phase in ENDED:
             return  # it is processed again after the restart; a closed channel's HTLCs pay for nothing
         htlc = _incoming(record, effect.htlc)
-        if self.circuits.downstream(htlc.key) is not None:
-            return  # already forwarded: never pay twice
+        if self.circuits.downstream(htlc.key) is not None or htlc.key in self.intercepted:
+            return  # already forwarded or held: never pay twice
         if record.channel.restart.is_old_copy:  # not even an interceptor is asked: it may pay
             self._unconfirmed.setdefault(record, []).append((effect, seen))
             return

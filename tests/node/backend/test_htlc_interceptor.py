@@ -6,10 +6,11 @@ from crash_story import onion
 from interceptor import Listener
 from road import AMOUNT_MSAT, DELTA, FEE_MSAT, Road
 
+from node.backend.chain.chain_service import ChainService
 from node.backend.payments import interceptor
 from node.backend.payments.interceptor import RETURN_S
 from node.channel import events as ev
-from node.channel.deadlines import LAST_CLAIM_BLOCKS
+from node.channel.deadlines import LAST_CLAIM_BLOCKS, MAX_EXPIRY_BLOCKS
 from node.channel.model import FulfillResolution
 from node.crypto.hashes import sha256
 from node.errors import AlreadyDone, DoesNotExist, Refused
@@ -183,3 +184,49 @@ async def test_more_than_can_be_held_go_back(road, monkeypatch):
         await to_nowhere(road)
         await to_nowhere(road, b"t" * 32)
         assert len(listener.heard) == pending(road, road.alice) == 1
+
+
+@pytest.mark.parametrize("meanwhile", ["restart", "long absence", "long absence, restart", "release height"])
+async def test_a_forward_of_a_closed_channel_can_be_settled_until_it_expires(road, meanwhile):
+    async with Listener(road) as gateway:
+        await to_nowhere(road)
+        (told,) = gateway.heard
+        await road.ask("forceclose", channel_id=told["channel_id"])
+    if "long absence" in meanwhile:
+        road.bench.runtime.time_s += RETURN_S
+    if meanwhile == "release height":
+        await road.mine(told["release_height"] - road.height)
+    road.bench.backend.interceptor.on_tick()
+    await road.bench.settle()
+    if "restart" in meanwhile:
+        await road.bench.drop()
+        await road.bench.start()
+    async with Listener(road) as gateway:
+        await gateway.answer(told, "settle", preimage=SECRET.hex())
+        assert gateway.heard == ([] if meanwhile == "release height" else [told])
+    assert road.channel(road.alice).received[0].resolution == FulfillResolution(SECRET)
+    assert not road.bench.backend.store.meta_values(interceptor.HELD_PREFIX)
+
+
+async def test_a_start_that_refuses_new_htlcs_keeps_the_held_ones(road, monkeypatch):
+    async with Listener(road):
+        await to_nowhere(road)
+        await road.bench.drop()
+    monkeypatch.setattr(ChainService, "htlc_refusal", lambda *_, **__: "the chain is out of date")
+    await road.bench.start()
+    assert road.channel(road.alice).received[0].resolution is None
+    assert len(road.bench.backend.interceptor.held) == 1
+
+
+async def test_a_forward_that_expires_too_far_ahead_is_not_held(road):
+    ours, expiry = road.bench.backend.node_id, road.height + MAX_EXPIRY_BLOCKS + 1
+    hop = HopPayload(amt_to_forward=AMOUNT_MSAT, outgoing_cltv_value=expiry - DELTA, short_channel_id=NOWHERE)
+    packet = onion(ours, sha256(SECRET), (ours, hop), (road.bob.node_id, hop))
+    road.alice.do(road.alice.half, ev.NewBlock(road.height + 1))
+    async with Listener(road) as listener:
+        await road.add(road.alice, AMOUNT_MSAT + FEE_MSAT, sha256(SECRET), expiry, packet)
+    assert (listener.heard, pending(road, road.alice), road.channel(road.alice).next_received_id) == (
+        [],
+        0,
+        1,
+    )
