@@ -30,6 +30,8 @@ REASONS = {
 }
 # python-socks has an error code for RFC 1928's errors. For others, the code is only in its message.
 UNKNOWN_CODE = re.compile(r"Invalid reply code: 0x([0-9a-f]{1,2})$", re.IGNORECASE)
+# Each caller has its own deadline. The library always sets one too, by default of 60 s.
+LIBRARY_TIMEOUT_S = 3_600.0
 
 
 class SocksProxy(Struct, frozen=True):
@@ -53,7 +55,7 @@ async def connect(proxy: SocksProxy, host: str, port: int) -> socket.socket:
     _, at, at_port = split_address(proxy.address)
     client = Client(ProxyType.SOCKS5, at, at_port, proxy.user or None, proxy.password or None, rdns=True)
     try:
-        return await client.connect(host, port)
+        return await client.connect(host, port, timeout=LIBRARY_TIMEOUT_S)
     except ProxyConnectionError as error:
         raise ConnectionRefusedError(
             f"no SOCKS proxy answers at {proxy.address}; is tor running?{loopback_hint(proxy.address)}"

@@ -33,7 +33,7 @@ PREFERENCE: tuple[Kind | None, ...] = (None, "onion", "ipv4", "ipv6", "dns")
 MAX_LOOKED_AT = 1_000
 MAX_KEPT = 1_000
 KEPT_PREFIX = "persistent:"  # of keys in the table `meta`; each value is the node id
-MAX_AT_ONCE = 20  # dials of ours under way: a restart with a thousand peers is no storm
+MAX_AT_ONCE = 20  # dials under way for each queue: a restart with a thousand peers is no storm
 
 log = logs.get("dial")
 
@@ -49,6 +49,14 @@ class _RetryState:
         self.running = False
         self.tries = 0  # that failed in a row, each at the next of its addresses
         self.failure = ""
+
+
+class _DialQueue:
+    """Peers that wait for a dial, in the order in which they became due."""
+
+    def __init__(self) -> None:
+        self.due: dict[NodeId, None] = {}
+        self.running = 0
 
 
 class Dialler:
@@ -73,7 +81,9 @@ class Dialler:
         self._kept: dict[NodeId, None] = {}  # redialled without a channel, as the operator asked
         self._configured: Mapping[NodeId, list[str]] = {}  # likewise, by the setting `peers`
         self._plans: dict[NodeId, _RetryState] = {}
-        self._running = 0  # dials of ours
+        # A dial of a silent peer takes up to two minutes. Peers with HTLCs, and those that have just disconnected,
+        # do not wait for the others.
+        self._urgent, self._others = _DialQueue(), _DialQueue()
         self._rounds = BatchCursor[NodeId](MAX_LOOKED_AT)
 
     @property
@@ -149,8 +159,14 @@ class Dialler:
         for node_id in dict.fromkeys(
             (*islice(gone, MAX_LOOKED_AT), *self._rounds.next(self._channels.by_peer), *self.persistent)
         ):
-            if not self._is_missing(node_id) or self._dial(node_id, now_s):
+            if not self._is_missing(node_id) or self._enqueue(node_id, now_s):
                 gone.pop(node_id, None)
+        for queue in (self._urgent, self._others):
+            for node_id in list(islice(queue.due, MAX_LOOKED_AT)):
+                if queue.running >= MAX_AT_ONCE:
+                    break
+                del queue.due[node_id]
+                self._dial(node_id, queue)
 
     def _is_missing(self, node_id: NodeId) -> bool:
         if self._switchboard.session_of(node_id) is not None:
@@ -163,8 +179,8 @@ class Dialler:
             self._switchboard.is_held(node_id) or self._switchboard.refuses_peer(node_id)
         )
 
-    def _dial(self, node_id: NodeId, now_s: float) -> bool:
-        """Try its next address, if there is any; False where that has to wait."""
+    def _enqueue(self, node_id: NodeId, now_s: float) -> bool:
+        """Queue the peer for a dial; False if that is not due yet."""
         plan = self._plans.get(node_id)
         if plan is None:
             # it has just disconnected: the side that dialled redials at once, and the other waits so that
@@ -176,16 +192,27 @@ class Dialler:
             plan.next_s = min(plan.next_s, now_s + ANSWERED_PAUSE_S)
         if plan.running:
             return True
-        if plan.next_s > now_s or self._running >= MAX_AT_ONCE:
+        if plan.next_s > now_s:
             return False
+        channels = (record.channel for record in self._channels.by_peer.get(node_id, {}).values())
+        if node_id in self._channels.gone or any(ch.offered or ch.received for ch in channels):
+            self._others.due.pop(node_id, None)
+            self._urgent.due[node_id] = None
+        elif node_id not in self._urgent.due:
+            self._others.due[node_id] = None
+        return True
+
+    def _dial(self, node_id: NodeId, queue: _DialQueue) -> None:
+        """Try its next address, unless it has connected while it waited."""
+        if not self._is_missing(node_id) or (plan := self._plans.get(node_id)) is None:
+            return
         if not (addresses := self.addresses(node_id)):
             plan.failure = "no address is known"
-            return True
-        self._running += 1
+            return
+        queue.running += 1
         plan.running = True
         address = addresses[plan.tries % len(addresses)]
-        self._runtime.spawn(self._try(node_id, address, plan), "dial")
-        return True
+        self._runtime.spawn(self._try(node_id, address, plan, queue), "dial")
 
     async def reach(self, node_id: NodeId) -> Session:
         """A session with this peer, at any address that is known of it. Raises Refused."""
@@ -219,7 +246,7 @@ class Dialler:
         kind = kind_of(address)
         return self._switchboard.dialling.way(kind) != "direct", PREFERENCE.index(kind)
 
-    async def _try(self, node_id: NodeId, address: str, plan: _RetryState) -> None:
+    async def _try(self, node_id: NodeId, address: str, plan: _RetryState, queue: _DialQueue) -> None:
         growth = 1.0  # a peer that answers and goes again waits no longer each time
         try:
             await self.connect(node_id, address)
@@ -232,7 +259,7 @@ class Dialler:
             plan.tries, plan.failure = 0, ""
         finally:
             plan.running = False
-            self._running -= 1
+            queue.running -= 1
         jitter = 0.5 + self._runtime.random.random()
         plan.next_s = self._runtime.monotonic() + plan.pause_s * jitter
         plan.pause_s = min(MAX_PAUSE_S, plan.pause_s * growth)

@@ -148,3 +148,12 @@ async def test_what_is_no_host_name_is_refused(runtime, host):
     async with SocksServer() as server:
         with pytest.raises(Refused, match="host name"):
             await connect(runtime, server, f"{host}:1")
+
+
+async def test_a_slow_circuit_gets_the_callers_deadline_and_not_the_librarys(runtime, monkeypatch):
+    monkeypatch.setattr("python_socks.async_.asyncio._proxy.DEFAULT_TIMEOUT", 0)
+    async with SocksServer(answer=b"") as server:
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(SHORT_S) as deadline:
+                await connect(runtime, server, f"{ONION}:9735")
+    assert deadline.expired()

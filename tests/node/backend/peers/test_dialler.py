@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from node.backend.peers.dialler import ANSWERED_PAUSE_S, MAX_LOOKED_AT, Dialler
+from node.backend.peers.dialler import ANSWERED_PAUSE_S, MAX_AT_ONCE, MAX_LOOKED_AT, Dialler
 from node.backend.peers.peer import TrackedPeer
 from node.channel.model import ChannelLifecycle
 from node.errors import Refused
@@ -20,6 +20,13 @@ ONION = "2gzyxa5ihm7nsggfxnu52rck2vv4rvmdlkiu3zzui5du4xyclen53wid.onion"
 ANNOUNCED = (("1.2.3.4", 1), ("2001:db8::1", 2), (ONION, 3), ("node.example", 4))
 V4, V6, TOR, NAME = "1.2.3.4:1", "[2001:db8::1]:2", f"{ONION}:3", "node.example:4"
 SOCKS = "127.0.0.1:9050"
+
+
+def open_record(*, has_htlc=False):
+    offered = {0: "an HTLC"} if has_htlc else {}
+    return SimpleNamespace(
+        channel=SimpleNamespace(phase=ChannelLifecycle.NORMAL, offered=offered, received={})
+    )
 
 
 class World:
@@ -43,8 +50,7 @@ class World:
             b"".join(encode_address(*each) for each in ANNOUNCED),
         )
         graph = SimpleNamespace(nodes={PEER: SimpleNamespace(announcement=encode(announcement))})
-        record = SimpleNamespace(channel=SimpleNamespace(phase=ChannelLifecycle.NORMAL))
-        self.channels = SimpleNamespace(by_peer={PEER: {b"c" * 32: record}}, gone={})
+        self.channels = SimpleNamespace(by_peer={PEER: {b"c" * 32: open_record()}}, gone={})
         handshakes = SimpleNamespace(initiator=lambda _: None)
         journal = SimpleNamespace(write=lambda *_: None)
         self.dialler = Dialler(self, journal, self, self.channels, handshakes, graph, lambda: True)  # type: ignore[arg-type]  # fakes
@@ -199,3 +205,44 @@ async def test_of_very_many_peers_who_has_just_gone_comes_first_and_nobody_is_fo
     assert not world.channels.gone
 
     assert len(await world.ticks(2)) == 2
+
+
+def with_silent_peers(count, *, have_htlcs=False):
+    """They come before PEER, and each dial of theirs hangs until `world.timeout` is set."""
+    world = World(("ipv4",), DialPolicy())
+    records, world.timeout = world.channels.by_peer.pop(PEER), asyncio.Event()
+    for number in range(count):
+        world.channels.by_peer[b"%033d" % number] = {b"c": open_record(has_htlc=have_htlcs)}
+        world.dialler.know(b"%033d" % number, f"127.0.0.1:{number + 1}")
+    world.channels.by_peer[PEER] = records
+
+    async def connect(node_id, address, initiator):
+        world.dialled.append(address)
+        await world.timeout.wait()
+        raise Refused("no answer")
+
+    world.connect = connect
+    return world
+
+
+@pytest.mark.parametrize("have_htlcs", [False, True])
+async def test_silent_peers_keep_nobody_from_being_dialled(have_htlcs):
+    world = with_silent_peers(5 * MAX_AT_ONCE, have_htlcs=have_htlcs)
+    world.timeout.set()
+    assert len({each for each in await world.ticks(6) if each != NAME}) == 5 * MAX_AT_ONCE + 1
+
+
+@pytest.mark.parametrize("why", ["has an HTLC", "has just disconnected"])
+async def test_an_urgent_peer_does_not_wait_for_the_dials_of_silent_ones(why):
+    world = with_silent_peers(5 * MAX_AT_ONCE)
+    for _ in range(2):
+        world.now_s += 1
+        world.dialler.on_tick()
+    if why == "has an HTLC":
+        world.channels.by_peer[PEER] = {b"c": open_record(has_htlc=True)}
+    else:
+        world.channels.gone[PEER] = None
+    world.dialler.on_tick()
+    world.timeout.set()
+    await asyncio.gather(*world.tasks)
+    assert world.dialled[MAX_AT_ONCE:] == [V4]
