@@ -12,6 +12,8 @@ MAX_HTLCS = 483  # BOLT 2, open_channel: so that one commitment_signed fits into
 # that, even with a feerate from an hour ago or HTLCs that crossed ours.
 MAX_BURNT_SHARE = 2
 MAX_HTLCS_FROM_RESERVE = 5
+MIN_UNRESERVED_SLOTS = 15  # for the parts of one payment; half of what Core Lightning and Eclair accept
+PEER_FEE_SPIKE_FACTOR = 2  # BOLT 2, update_add_htlc: the buffer that an opener should keep
 
 
 def free_slots(ch: Channel) -> int:
@@ -23,10 +25,12 @@ def reserved_below_msat(ch: Channel) -> int:
     """Forwards below this amount may not use the reserved slots. 0 while half of the slots are free.
 
     Against slot jamming with tiny HTLCs: the last half of the slots is for HTLCs of at least one slot's share
-    of the capacity, so that filling the slots takes as much money as the channel holds.
+    of the capacity, so that filling the slots takes as much money as the channel holds. A wallet with few
+    slots needs them all for one payment.
     """
     slots = min(ch.remote.max_accepted_htlcs, MAX_HTLCS)
-    return 0 if not slots or 2 * ch.remote_view.offered_count < slots else ch.funding_sat * SAT // slots
+    taken = ch.remote_view.offered_count
+    return 0 if taken < MIN_UNRESERVED_SLOTS or 2 * taken < slots else ch.funding_sat * SAT // slots
 
 
 def spendable_msat(ch: Channel, policy: ChannelAcceptanceLimits) -> int:
@@ -46,15 +50,22 @@ def _spendable_msat(ch: Channel, policy: ChannelAcceptanceLimits) -> int:
         # the HTLC itself, and then one more
         own_msat = _own_cost_msat(ch, view, policy, local=local, extra=2)
         room.append(view.local_msat - ch.remote.channel_reserve_sat * SAT - own_msat)
-        if not ch.is_opener and _remote_room_msat(ch, view, local=local) < 0:
+        if not ch.is_opener and not _opener_affords(ch, view, local=local, extra=1):
             return 0
-    return max(0, min(room))
+    return min(room) if min(room) >= ch.remote.htlc_minimum_msat else 0
 
 
-def _remote_room_msat(ch: Channel, view: CommitmentTotals, *, local: bool) -> int:
-    """The opener's balance above its reserve after it pays the fee for one more HTLC."""
-    reserve_msat = opener_reserve_msat(ch, view, local=local, extra=1)
-    return view.remote_msat - reserve_msat - _cost_msat(ch, view, local=local, extra=1)
+def _opener_affords(
+    ch: Channel, view: CommitmentTotals, *, local: bool, extra: int, feerate_per_kw: int | None = None
+) -> bool:
+    """Whether the opener can pay, above its reserve, for this commitment with `extra` more HTLCs of the other side."""
+    if ch.is_opener:
+        spare_msat = view.local_msat - ch.remote.channel_reserve_sat * SAT
+    else:
+        spare_msat = view.remote_msat - opener_reserve_msat(ch, view, local=local, extra=extra)
+    if feerate_per_kw is None:
+        feerate_per_kw = views.next_feerate_per_kw(ch, local=local)
+    return spare_msat >= views.cost_msat(ch, feerate_per_kw, view.untrimmed_count + extra)
 
 
 def opener_reserve_msat(ch: Channel, view: CommitmentTotals, *, local: bool, extra: int = 0) -> int:
@@ -112,9 +123,16 @@ def receivable_msat(ch: Channel) -> int:
 
 def _receivable_msat(ch: Channel) -> int:
     view = ch.local_view
-    cost_msat = 0 if ch.is_opener else _cost_msat(ch, view, local=True, extra=1)
+    if view.received_count >= ch.local.max_accepted_htlcs:
+        return 0
+    # after a splice the fee may come out of our reserve: see `opener_reserve_msat`
+    is_spliced = ch.splicing.opening_reserves_sat is not None
+    if ch.is_opener and not is_spliced and not _opener_affords(ch, view, local=True, extra=1):
+        return 0
+    cost_msat = 0 if ch.is_opener else _cost_msat(ch, view, local=True, extra=2, factor=PEER_FEE_SPIKE_FACTOR)
     balance_msat = view.remote_msat - ch.local.channel_reserve_sat * SAT - cost_msat
-    return max(0, min(balance_msat, ch.local.max_htlc_value_in_flight_msat - view.received_msat))
+    room_msat = min(balance_msat, ch.local.max_htlc_value_in_flight_msat - view.received_msat)
+    return room_msat if room_msat >= ch.local.htlc_minimum_msat else 0
 
 
 def check_offer(ch: Channel, htlc: Htlc, policy: ChannelAcceptanceLimits) -> CommitmentTotals:
@@ -139,7 +157,7 @@ def check_offer(ch: Channel, htlc: Htlc, policy: ChannelAcceptanceLimits) -> Com
         raise Refused("at the peer's fee rate its weight would leave too much of the channel to miners")
     for view, local in ((local_view, True), (remote_view, False)):
         cost_msat = _cost_msat(ch, view, local=local)
-        _check_own_balance(ch, view, cost_msat, policy, local=local)
+        _check_own_balance(ch, view, policy, local=local)
         own_view = ch.local_view if local else ch.remote_view
         if view.dust_msat > max(own_view.dust_msat, policy.max_dust_exposure_msat):  # bolt2.dust.offered
             raise Refused("too much would be lost in dust")
@@ -158,18 +176,15 @@ def _check_amount_and_expiry(ch: Channel, htlc: Htlc) -> None:
 
 
 def _check_own_balance(
-    ch: Channel, view: CommitmentTotals, cost_msat: int, policy: ChannelAcceptanceLimits, *, local: bool
+    ch: Channel, view: CommitmentTotals, policy: ChannelAcceptanceLimits, *, local: bool
 ) -> None:
     reserve_msat = ch.remote.channel_reserve_sat * SAT
     # bolt2.update_add_htlc.our_fee
     if view.local_msat - reserve_msat < _own_cost_msat(ch, view, policy, local=local, extra=1):
         raise Refused("not enough balance above reserve and fees")
-    if not ch.is_opener:
-        their_reserve_msat = opener_reserve_msat(ch, view, local=local)
-        # BOLT 2, update_add_htlc: the opener must be able to pay for the HTLC's weight
-        # bolt2.update_add_htlc.our_peers_fee
-        if view.remote_msat - their_reserve_msat < cost_msat:
-            raise Refused("the peer could not pay the fee of one HTLC more")
+    # bolt2.update_add_htlc.our_peers_fee
+    if not ch.is_opener and not _opener_affords(ch, view, local=local, extra=0):
+        raise Refused("the peer could not pay the fee of one HTLC more")
 
 
 def _own_cost_msat(
@@ -268,8 +283,10 @@ def affords_feerate(ch: Channel, feerate_per_kw: int, policy: ChannelAcceptanceL
     rising = feerate_per_kw > views.next_feerate_per_kw(ch, local=False)
     for local in (True, False):
         view = views.recounted(ch, feerate_per_kw, local=local)
-        cost_msat = views.cost_msat(ch, feerate_per_kw, view.untrimmed_count)
-        if view.local_msat - ch.remote.channel_reserve_sat * SAT < cost_msat:
+        # Without the fee for one more HTLC, neither side could send. But if only the feerate gets pending HTLCs
+        # mined, it comes first, and their removal frees that fee.
+        extra = int(rising and (ch.form.needs_fee_input or not view.untrimmed_count))
+        if not _opener_affords(ch, view, local=local, extra=extra, feerate_per_kw=feerate_per_kw):
             return False
         if rising and _dust_grows_beyond(ch, view, policy, local=local):
             return False

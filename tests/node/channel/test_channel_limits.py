@@ -488,3 +488,55 @@ def test_the_running_sums_are_those_of_a_recount():
             assert view.offered_msat == sum(h.amount_msat for h in offered)
             assert view.received_count == len(received)
     assert pair.alice.channel.feerates == {UpdateState.COMMITTED: 1_000}
+
+
+def pay(pair, payer, amount_msat):
+    htlc_id = pair.add(payer, amount_msat)
+    pair.settle()
+    pair.fulfill(pair.other(payer), htlc_id)
+    pair.settle()
+
+
+@pytest.mark.parametrize("channel_type", [ANCHORS, STATIC], ids=["anchors", "static_remotekey"])
+def test_no_fee_update_of_ours_freezes_a_drained_channel(channel_type):
+    pair = Pair().ready(channel_type, feerate_per_kw=1_000)
+    pay(pair, pair.alice, limits.spendable_msat(pair.alice.channel, pair.alice.policy))
+    for feerate_per_kw in range(1_100, 4_000, 100):
+        pair.alice.do(ProposeFeerate(feerate_per_kw))
+        pair.settle()
+    assert pair.alice.channel.local_commit.feerate_per_kw >= 2_000
+    assert limits.receivable_msat(pair.alice.channel) > 900_000_000
+    pay(pair, pair.bob, limits.receivable_msat(pair.alice.channel))
+
+
+@pytest.mark.parametrize(
+    ("terms", "pending"),
+    [
+        ({}, 0),
+        ({}, 2),
+        ({"push_msat": 987_000_000}, 0),
+        ({"push_msat": 982_000_000}, 0),
+        ({"bob": params("bob", max_accepted_htlcs=2)}, 2),
+        ({"bob": params("bob", max_htlc_value_in_flight_msat=25_000_000)}, 2),
+        ({"push_msat": 10_000_500, "alice": params("alice", htlc_minimum_msat=1_000)}, 0),
+    ],
+    ids=["idle", "busy", "no fee", "no buffer", "no slot", "in flight", "below the minimum"],
+)
+def test_what_is_shown_as_receivable_is_what_the_peer_can_send(terms, pending):
+    pair = Pair().ready(**terms)
+    for _ in range(pending):
+        pair.add(pair.alice)
+    pair.settle()
+    for payer in pair.ends:
+        shown_msat = limits.receivable_msat(pair.other(payer).channel)
+        assert shown_msat == limits.spendable_msat(payer.channel, payer.policy)
+        if shown_msat:
+            pay(pair, payer, shown_msat)
+
+
+@pytest.mark.parametrize(("slots", "unreserved"), [(1, 1), (6, 6), (20, 15), (30, 15), (41, 21)])
+def test_a_peer_with_few_slots_has_them_all_for_the_parts_of_a_payment(slots, unreserved):
+    pair = Pair().ready(bob=params("bob", max_accepted_htlcs=slots))
+    while limits.free_slots(pair.alice.channel) and not limits.reserved_below_msat(pair.alice.channel):
+        pair.add(pair.alice, 1_000_000)
+    assert len(pair.alice.channel.offered) == unreserved

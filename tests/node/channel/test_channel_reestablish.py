@@ -555,7 +555,7 @@ def test_a_retransmitted_update_is_not_charged_for_the_htlcs_that_crossed_it(upd
     if update == "htlc":
         pair.add(alice, 5_600_000)
     else:
-        alice.do(ProposeFeerate(8_000))
+        alice.do(ProposeFeerate(7_000))
     for seed in (2, 3, 4):
         pair.add(bob, seed=seed)
     bob.do(SignCommitment())

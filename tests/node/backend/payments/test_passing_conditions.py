@@ -6,6 +6,7 @@ from default_nodes import SAT, private, public, with_channels
 from town import elapse
 
 from node.channel.availability import GONE_AFTER_S
+from node.channel.limits import MIN_UNRESERVED_SLOTS
 from node.payment.invoice import decode
 
 LINE = (public("payer", "relay"), public("relay", "shop"))
@@ -38,10 +39,14 @@ async def test_a_burst_over_two_relays_is_hardly_split_and_one_over_blinded_path
     assert await network.pay_at_once("payer", invoices) == {"settled": 10}
 
 
-@with_channels(*LINE, public("jammer", "relay"), shop=FEW_SLOTS)
+@with_channels(
+    *LINE, public("jammer", "relay"), shop={"channels": {"max_accepted_htlcs": 16, "minimum_depth": 3}}
+)
 async def test_slots_that_others_hold_are_waited_for_until_the_timeout(network):
     shop = network["shop"]
-    held = [await shop.ask("invoice", amount_msat=1_000 * SAT, hold=True) for _ in range(2)]
+    held = [
+        await shop.ask("invoice", amount_msat=1_000 * SAT, hold=True) for _ in range(MIN_UNRESERVED_SLOTS)
+    ]
     for invoice in held:
         network["jammer"].begin("pay", bolt11=invoice["bolt11"])
     await elapse(1)

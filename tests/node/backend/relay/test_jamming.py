@@ -7,6 +7,7 @@ from road import Road
 
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel import limits
 from node.crypto.hashes import sha256
 from node.wire import codec
 
@@ -25,7 +26,8 @@ async def road(chain, tmp_path):
     await made.bench.drop()
 
 
-async def test_the_last_half_of_the_slots_takes_money_or_a_good_name(road):
+async def test_the_last_half_of_the_slots_takes_money_or_a_good_name(road, monkeypatch):
+    monkeypatch.setattr(limits, "MIN_UNRESERVED_SLOTS", 1)
     alice, bob = road.alice, road.bob
     for secret in SMALL:
         await road.forward(secret, SMALL_MSAT)
