@@ -11,7 +11,7 @@ from typing import assert_never
 from msgspec import Struct
 from msgspec.structs import replace
 
-from node.channel.deadlines import LAST_CLAIM_BLOCKS, MIN_FINAL_BLOCKS, MIN_KEYSEND_BLOCKS
+from node.channel.deadlines import LAST_CLAIM_BLOCKS, MAX_EXPIRY_BLOCKS, MIN_FINAL_BLOCKS, MIN_KEYSEND_BLOCKS
 from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Refused
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
@@ -27,6 +27,7 @@ from node.wire.bolt4 import (
 
 MPP_TIMEOUT_S = 60  # BOLT 4, basic multi-part payments: wait at least so long
 MAX_PARTS = 100  # of one payment: each takes one of a peer's slots while it waits
+MAX_PADDING_BLOCKS = 432  # that a payer may add to the longest min_final_cltv_expiry_delta, for privacy
 
 
 class IncomingPhase(Enum):
@@ -225,11 +226,13 @@ def _matches_invoice(promise: InvoiceParams, event: PartArrived) -> bool:
         return False
     least_msat = promise.amount_msat or 1
     most_msat = data.total_msat if promise.amount_msat is None else 2 * promise.amount_msat
+    most_blocks = max(MAX_EXPIRY_BLOCKS, promise.min_final_cltv_expiry_delta + MAX_PADDING_BLOCKS)
     return (
         least_msat <= data.total_msat <= most_msat  # bolt4.final.too_little
         and event.now_s <= promise.expires_at_s  # bolt11.payment.late
         # bolt4.final.too_soon, bolt2.deadlines.received_too_late
         and event.htlc.cltv_expiry >= event.height + promise.min_final_cltv_expiry_delta
+        and event.htlc.cltv_expiry <= event.height + most_blocks
         and event.payload.payment_metadata == promise.payment_metadata
     )
 

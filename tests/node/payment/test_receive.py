@@ -111,11 +111,22 @@ def test_an_invoice_without_an_amount_takes_any():
         part(total=999),  # bolt4.final.too_little
         part(total=2_001),  # bolt4.final.too_little
         part(expiry=HEIGHT + 39),  # bolt4.final.too_soon, bolt2.deadlines.received_too_late
+        part(expiry=HEIGHT + 2_017),
         part(now_s=5_001.0),  # bolt11.payment.late
         part(payment_metadata=b"unasked"),
         part(secret=None, keysend_preimage=PREIMAGE),
     ],
-    ids=["secret", "no secret", "too little", "too much", "too soon", "expired", "metadata", "keysend"],
+    ids=[
+        "secret",
+        "no secret",
+        "too little",
+        "too much",
+        "too soon",
+        "too far",
+        "expired",
+        "metadata",
+        "keysend",
+    ],
 )
 def test_every_mismatch_gives_incorrect_or_unknown_payment_details(event):
     payment, effects = run(INVOICED, event)
