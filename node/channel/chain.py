@@ -239,7 +239,9 @@ def _is_close(ch: Channel, tx: bytes) -> bool:
         return False
     known = {output.script for close in ch.closing.txs for output in transaction.parse(close).outputs}
     known |= {ch.closing.local_script, ch.closing.remote_script}
-    return all(output.script in known for output in transaction.parse(tx).outputs)
+    unknown_count = sum(output.script not in known for output in transaction.parse(tx).outputs)
+    # The peer may have changed its script since. After our shutdown we sign no splice, so it can only be a close.
+    return not unknown_count or (unknown_count == 1 and ch.closing.shutdown_sent and is_signed_by_us(ch, tx))
 
 
 def block(

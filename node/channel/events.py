@@ -144,6 +144,12 @@ class QuiescenceTimedOut(Struct, frozen=True):
     """The channel has been quiescent, or on its way there, for too long."""
 
 
+class AwaitRetransmission(Struct, frozen=True):
+    """Begin or end the wait for updates that the peer retransmits after its shutdown. We offer no close meanwhile."""
+
+    is_waiting: bool
+
+
 class StartForceClose(Struct, frozen=True):
     command_id: int
     reason: str
@@ -346,6 +352,7 @@ ChannelInput = (
     | ProposeFeerate
     | SignCommitment
     | StartMutualClose
+    | AwaitRetransmission
     | StartForceClose
     | AbandonOpening
     | AbandonFunding

@@ -533,6 +533,7 @@ class Channel(Struct, frozen=True, kw_only=True, gc=False):
     dual: DualFunding | None = None  # until the funding is irrevocably confirmed
     contributed_sat: int | None = None  # by us to a dual-funded open; None for version 1
     echoed_aborts: int = 0  # since the last negotiation, on this connection
+    awaits_retransmission: bool = False  # see `events.AwaitRetransmission`
 
     @property
     def form(self) -> CommitmentFormat:

@@ -101,10 +101,8 @@ def receive_add(
     ch: Channel, message: bolt2.UpdateAddHtlc, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     require_updating(ch)
-    if ch.closing is not None and ch.closing.shutdown_received:
-        raise PeerFault("update_add_htlc after shutdown")
     if ch.skips_fee_update:
-        raise PeerFault("update_add_htlc after the shutdown of an earlier connection")
+        return warn(ch, "update_add_htlc after the shutdown of an earlier connection")
     htlc = Htlc(
         message.id,
         message.amount_msat,

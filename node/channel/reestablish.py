@@ -32,7 +32,13 @@ def disconnected(ch: Channel) -> tuple[Channel, Effects]:
         after, dropped = disconnected(ch)
         return after, (StoreChannel(), *given_up, *dropped)
     announcement = replace(ch.announcement, sent=False, early_signatures=None)
-    silent = replace(ch, link=PeerConnectivity.OFFLINE, announcement=announcement, echoed_aborts=0)
+    silent = replace(
+        ch,
+        link=PeerConnectivity.OFFLINE,
+        announcement=announcement,
+        echoed_aborts=0,
+        awaits_retransmission=False,
+    )
     if ch.is_broadcast_unsafe and _has_unsigned(ch):
         return silent, ()  # the HTLC may have been signed after the copy was made: only the peer knows
     after, dropped = forget_uncommitted(silent)

@@ -180,6 +180,8 @@ def _step(
             return _take_follow_up_steps(adopted(ch), keys, policy)
         case events.StartMutualClose():
             return _take_follow_up_steps(shutdown.shutdown(ch, event, keys), keys, policy)
+        case events.AwaitRetransmission(is_waiting):
+            return _take_follow_up_steps((replace(ch, awaits_retransmission=is_waiting), ()), keys, policy)
         case events.StartForceClose(command_id, reason):
             return _force_close(ch, keys, command_id, reason)
         case events.AbandonOpening(reason, told):
@@ -309,7 +311,7 @@ def _on_message(
             return splicing.receive_while_stalled(ch, message, policy)
     match message:
         case bolt2.UpdateAddHtlc():
-            return normal.receive_add(ch, message, policy)
+            return normal.receive_add(shutdown.suspend_negotiation(ch), message, policy)
         case bolt2.UpdateFulfillHtlc():
             return normal.receive_fulfill(ch, message)
         case bolt2.UpdateFailHtlc():
@@ -317,7 +319,7 @@ def _on_message(
         case bolt2.UpdateFailMalformedHtlc():
             return normal.receive_fail_malformed(ch, message)
         case bolt2.UpdateFee():
-            return normal.receive_update_fee(ch, message, policy)
+            return normal.receive_update_fee(shutdown.suspend_negotiation(ch), message, policy)
         case _:
             return _take_follow_up_steps(_on_unblocking_message(ch, message, keys, policy), keys, policy)
 

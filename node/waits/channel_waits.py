@@ -129,7 +129,7 @@ def _next_message(ch: Channel) -> WaitKind | None:
             return WaitKind.CLOSE_ADDRESS
         if ch.offered or ch.received or not ch.has_live_funding:
             return None  # a peer may answer only once these are settled
-        if ch.phase is ChannelLifecycle.NEGOTIATING:
+        if ch.phase is ChannelLifecycle.NEGOTIATING or ch.awaits_retransmission:
             return WaitKind.CLOSING_FEE  # bolt2.closing_complete.our_patience
         return None if ch.closing.shutdown_received else WaitKind.SHUTDOWN
     if not ch.has_live_funding:

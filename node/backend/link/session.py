@@ -79,6 +79,7 @@ class Session:
         "number",
         "outgoing",
         "receive_window",
+        "reestablished",
         "send_window",
         "since_s",
         "state",
@@ -100,6 +101,7 @@ class Session:
         self.features = Features()
         self.ledger: SessionProgressListener | None = None
         self.decided = 0
+        self.reestablished: tuple[bytes, ...] = ()  # channels without an update since channel_reestablish
         self.unknown_channel_messages = 0  # messages about channels that we do not have
         self.traffic: SessionTraffic | None = None  # as its frontend last reported it
         self.send_window = SendWindow(window_bytes)

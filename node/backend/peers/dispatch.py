@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Protocol
 
-from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.link.session import Session
 from node.backend.peers.checkpoints import SessionCheckpoints
 from node.backend.peers.custom_messages import CustomMessages
@@ -30,6 +30,7 @@ from node.wire.ids import ChannelId, NodeId
 MAX_UNKNOWN_CHANNEL_MESSAGES = (
     100  # in one session: an honest peer may still know as many channels that we have forgotten
 )
+RETRANSMISSION_S = 2.0  # for the rest of what a peer sends at once after channel_reestablish
 
 log = logs.get("switchboard")
 
@@ -56,6 +57,7 @@ class PeerMessageDispatcher:
         self._channels = channels
         self._checkpoints = checkpoints
         self._peers = peers
+        self._retransmitting: dict[ChannelRecord, float] = {}  # until when
         self.custom_messages = CustomMessages()
         self.offers = OpenRateLimiter(runtime)
         self.link_resets = TransientErrorReconnects()
@@ -124,6 +126,8 @@ class PeerMessageDispatcher:
     def _to_channel(self, session: Session, channel_id: ChannelId, message: Message) -> None:
         record = self._channels.find(session.node_id, channel_id)
         if record is not None:
+            if channel_id in session.reestablished or isinstance(message, bolt2.ChannelReestablish):
+                self._follow_reestablish(session, record, message)
             if not (
                 isinstance(message, bolt2.FundingSigned)
                 and self._handlers.opener.holds_funding_signed(record, message)
@@ -138,6 +142,23 @@ class PeerMessageDispatcher:
             # BOLT 1, error: naming a channel that we don't know fails that channel and no other
             # bolt1.error.our_unknown
             session.post(self._journal, unknown_channel_error(channel_id, "unknown channel"))
+
+    def _follow_reestablish(self, session: Session, record: ChannelRecord, message: Message) -> None:
+        """LDK retransmits its shutdown before its HTLCs, and force closes if our closing_signed crosses those."""
+        channel_id = record.channel.channel_id
+        session.reestablished = tuple(each for each in session.reestablished if each != channel_id)
+        if isinstance(message, bolt2.ChannelReestablish | bolt2.ChannelReady | AnnouncementSignatures):
+            session.reestablished += (channel_id,)
+        elif isinstance(message, bolt2.Shutdown):
+            self._channels.apply(record, ev.AwaitRetransmission(is_waiting=True))
+            self._retransmitting[record] = self._runtime.monotonic() + RETRANSMISSION_S
+
+    def on_tick(self) -> None:
+        self.reset_links()
+        now_s = self._runtime.monotonic()
+        for record in [each for each, until_s in self._retransmitting.items() if until_s <= now_s]:
+            del self._retransmitting[record]
+            self._channels.apply_all([record], ev.AwaitRetransmission(is_waiting=False))
 
     def _error(self, session: Session, message: bolt1.Error, raw: bytes) -> None:
         log.warning(

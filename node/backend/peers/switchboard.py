@@ -354,7 +354,7 @@ class Switchboard:
     def on_tick(self) -> None:
         """Give up on held sessions whose frontend has not returned in time."""
         self._checkpoints.on_tick()
-        self._dispatcher.reset_links()
+        self._dispatcher.on_tick()
         now_s = self._runtime.monotonic()
         self._spares.expire(now_s)
         for node_id, until_s in list(self._held_until_s.items()):

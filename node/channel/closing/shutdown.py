@@ -5,8 +5,8 @@ from msgspec.structs import replace
 from node.bitcoin.scripts import is_standard_shutdown_script
 from node.channel import events, feerates
 from node.channel.closing.legacy import begin_legacy, receive_closing_signed
-from node.channel.closing.model import MutualCloseState
-from node.channel.closing.simple import begin_simple, receive_closing_complete
+from node.channel.closing.model import MutualCloseState, reconnected
+from node.channel.closing.simple import MAX_CLOSES, begin_simple, receive_closing_complete
 from node.channel.effects import CommandReply, DisconnectPeer, Effects, SendMessage, StoreChannel
 from node.channel.failing import force_close, ignore, warn
 from node.channel.model import Channel, ChannelLifecycle, PeerConnectivity, UpdateState
@@ -145,8 +145,6 @@ def receive_shutdown(
 ) -> tuple[Channel, Effects]:
     if ch.phase not in CLOSABLE | NEGOTIABLE:  # bolt2.shutdown.time
         raise PeerFault(f"shutdown while {ch.phase.value}")
-    if any(htlc.state is UpdateState.ADD_SENT for htlc in ch.received.values()):
-        raise PeerFault("shutdown with updates that are not signed")
     features, script = ch.features, message.scriptpubkey
     # bolt2.shutdown.script
     if not is_standard_shutdown_script(script, features.shutdown_anysegwit, features.simple_close):
@@ -162,6 +160,17 @@ def receive_shutdown(
         closing=replace(closing, remote_script=script, shutdown_received=True),
     )
     return after, (StoreChannel(),)
+
+
+def suspend_negotiation(ch: Channel) -> Channel:
+    """Before an update of the peer: LDK retransmits its shutdown ahead of updates that it had signed earlier.
+
+    An HTLC is then failed back, so a close that we have signed meanwhile has the right balances.
+    """
+    if ch.closing is None or ch.phase is not ChannelLifecycle.NEGOTIATING or ch.skips_fee_update:
+        return ch
+    closing = replace(reconnected(ch.closing), shutdown_received=True)
+    return replace(ch, phase=ChannelLifecycle.SHUTTING_DOWN, closing=closing)
 
 
 def _own_script(ch: Channel, policy: ChannelAcceptanceLimits) -> bytes:
@@ -186,11 +195,14 @@ def proceed(ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits) -> 
         effects += (SendMessage(shutdown_message(ch)),)
     closing = ch.closing
     assert closing is not None, "it was there above"
-    if closing.started or not (closing.shutdown_sent and closing.shutdown_received and is_clear(ch)):
+    is_agreed = closing.shutdown_sent and closing.shutdown_received
+    if closing.started or ch.awaits_retransmission or not (is_agreed and is_clear(ch)):
         return ch, effects
     phase = ChannelLifecycle.NEGOTIATING if ch.phase is ChannelLifecycle.SHUTTING_DOWN else ch.phase
     began_height = closing.began_height or ch.height
     ch = replace(ch, phase=phase, closing=replace(closing, started=True, began_height=began_height))
+    if len(closing.txs) >= MAX_CLOSES:  # or the peer would get one more with each connection
+        return ch, effects
     # bolt2.closing_complete.our_turn, bolt2.closing_signed.our_turn, bolt1.messages.our_even
     after, more = (begin_simple if ch.features.simple_close else begin_legacy)(ch, keys)
     return after, effects + more
@@ -215,7 +227,7 @@ def receive_offer(
         # Core Lightning sends it without waiting for our signature of its update_fee.
         skips = ch.skips_fee_update or not is_clear(ch)
         closing = replace(ch.closing, shutdown_received=True, skips_fee_update=skips)
-        ch, begun = proceed(replace(ch, closing=closing), keys, policy)
+        ch, begun = proceed(replace(ch, closing=closing, awaits_retransmission=False), keys, policy)
     if isinstance(message, bolt2.ClosingComplete):
         after, effects = receive_closing_complete(ch, message, keys)
     else:

@@ -23,7 +23,7 @@ from node.errors import PeerFault
 from node.wire.bolt2 import ClosingComplete, ClosingSig
 
 MAX_LOCKTIME_AHEAD = 6  # blocks that the peer may be ahead of us; a later locktime is refused
-MAX_CLOSES = 64  # how many versions of the close we remember; the newest replace the oldest
+MAX_CLOSES = 64  # versions of the close that a peer can have signed; each is stored and watched
 
 
 def begin_simple(ch: Channel, keys: ChannelKeys) -> tuple[Channel, Effects]:
@@ -77,6 +77,8 @@ def receive_closing_complete(
     assert closing is not None, "the negotiation has begun"
     if message.closee_scriptpubkey != closing.local_script:  # bolt2.closing_complete.our_old_script
         return warn(ch, "closing_complete pays to a script of ours that is out of date")
+    if len(closing.txs) >= MAX_CLOSES:
+        return ignore(ch, f"{MAX_CLOSES} closing transactions are signed, which is the limit; use CPFP")
     if message.locktime > ch.height + MAX_LOCKTIME_AHEAD:
         return warn(ch, f"closing_complete can't be mined before {message.locktime}")
     script = message.closer_scriptpubkey
@@ -103,7 +105,7 @@ def receive_closing_complete(
     )
     tx = signed_closing(close, commitments.side(ch, local=True), signature, signatures[variant])
     # bolt2.closing_complete.answer
-    return _keep_newest_closes(agreed(ch, tx)), (
+    return agreed(ch, tx), (
         StoreChannel(),
         SendMessage(answer),
         PublishTx(tx, "mutual close"),
@@ -134,12 +136,7 @@ def receive_closing_sig(ch: Channel, message: ClosingSig, keys: ChannelKeys) -> 
     own = secp.sign(keys.funding_secret, close.sighash)
     tx = signed_closing(close, commitments.side(ch, local=True), own, signature)
     after = agreed(replace(ch, closing=replace(ch.closing, offer=None)), tx)
-    return _keep_newest_closes(after), (
+    return after, (
         StoreChannel(),
         PublishTx(tx, "mutual close"),
     )  # bolt2.closing_sig.publish
-
-
-def _keep_newest_closes(ch: Channel) -> Channel:
-    assert ch.closing is not None, "a close was just agreed on"
-    return replace(ch, closing=replace(ch.closing, txs=ch.closing.txs[-MAX_CLOSES:]))

@@ -9,8 +9,10 @@ from node.bitcoin import transaction
 from node.bitcoin.closing import closing_transaction, closing_weight
 from node.channel import commitments
 from node.channel import effects as fx
+from node.channel.chain import classify
 from node.channel.closing.legacy import payouts
 from node.channel.closing.model import ClosingFeerates
+from node.channel.closing.simple import MAX_CLOSES
 from node.channel.commitments import published
 from node.channel.events import (
     Add,
@@ -140,13 +142,16 @@ def test_an_htlc_that_comes_after_our_shutdown_is_to_be_failed():  # bolt2.shutd
     assert [effect.htlc.must_fail for effect in pair.bob.told(fx.HtlcLockedIn)] == [True]
 
 
-def test_an_htlc_added_after_the_peers_shutdown_is_a_fault():
+@pytest.mark.parametrize("is_shutdown_first", [True, False])
+def test_an_htlc_that_is_signed_after_the_peers_shutdown_closes_nothing_by_force(is_shutdown_first):
     pair = Pair().ready()
     pair.add(pair.alice)
     add = pair.alice.sent(bolt2.UpdateAddHtlc)[-1]
-    pair.bob.do(MessageReceived(bolt2.Shutdown(add.channel_id, pair.alice.channel.shutdown_script)))
-    pair.bob.do(MessageReceived(add))
-    assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
+    shutdown = bolt2.Shutdown(add.channel_id, pair.alice.channel.shutdown_script)
+    for message in (shutdown, add) if is_shutdown_first else (add, shutdown):
+        pair.bob.do(MessageReceived(message))
+    assert pair.bob.channel.phase is ChannelLifecycle.SHUTTING_DOWN
+    assert pair.bob.channel.received[0].must_fail is is_shutdown_first
 
 
 @BOTH
@@ -762,3 +767,23 @@ def test_a_close_offers_its_feerate_for_the_outputs_that_it_has(features, push_m
     scripts = [output.script for output in transaction.parse(closes(pair.alice)[0]).outputs]
     assert len(scripts) == (2 if push_msat > 1_000_000 else 1)
     assert offer.fee_satoshis == 9_250 * closing_weight(scripts) // 1_000
+
+
+def test_a_peer_gets_a_limited_number_of_closes_signed_and_each_is_recognised():
+    pair = Pair(features=SIMPLE_CLOSE).ready()
+    for number in range(MAX_CLOSES + 5):
+        pair.bob.do(StartMutualClose(6, b"\0\x14%020d" % number, FEERATES))
+        pair.settle()
+    assert len(closes(pair.alice)) == MAX_CLOSES
+    assert {classify(pair.alice.channel, tx, pair.alice.keys)[0] for tx in closes(pair.alice)} == {"mutual"}
+
+
+def test_a_close_is_recognised_that_the_peer_kept_to_itself_before_it_changed_its_script():
+    pair = Pair(features=SIMPLE_CLOSE).ready(push_msat=10_000_000)
+    pair.alice.do(StartMutualClose(5, b"", FEERATES))
+    pair.deliver(pair.alice)
+    pair.deliver(pair.bob)
+    pair.deliver(pair.alice)
+    (kept,) = closes(pair.bob)
+    pair.alice.do(MessageReceived(bolt2.Shutdown(pair.alice.channel.channel_id, b"\0\x14" + b"n" * 20)))
+    assert classify(pair.alice.channel, kept, pair.alice.keys)[0] == "mutual"

@@ -8,7 +8,13 @@ from node.channel import effects as fx
 from node.channel.closing.legacy import begin_legacy
 from node.channel.closing.model import ClosingFeerates, MutualCloseState
 from node.channel.closing.simple import begin_simple
-from node.channel.events import MessageReceived, ProposeFeerate, SignCommitment, StartMutualClose
+from node.channel.events import (
+    AwaitRetransmission,
+    MessageReceived,
+    ProposeFeerate,
+    SignCommitment,
+    StartMutualClose,
+)
 from node.channel.model import ChannelLifecycle, PeerConnectivity
 from node.waits.channel_waits import channel_waits
 from node.waits.wait_table import WaitKind
@@ -215,3 +221,33 @@ def test_a_closing_signature_for_a_channel_in_use_fails_it(features):
     begin_negotiation(pair, pair.alice)
     pair.deliver(pair.alice)
     assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
+
+
+@BOTH
+@pytest.mark.parametrize("update", ["HTLC of the accepter", "HTLC of the opener", "update_fee"])
+@pytest.mark.parametrize("is_awaited", [True, False])
+def test_a_shutdown_that_is_retransmitted_before_a_signed_update(features, update, is_awaited):
+    pair = Pair(features=features).ready()
+    ours, theirs = pair.ends if update == "HTLC of the accepter" else reversed(pair.ends)
+    if update == "update_fee":
+        theirs.do(ProposeFeerate(3_000))
+    else:
+        pair.add(theirs)
+    theirs.do(SignCommitment())
+    theirs.do(StartMutualClose(1, b"", FEERATES))
+    pair.disconnect()
+    pair.reconnect()
+    pair.deliver(theirs)
+    pair.deliver(ours)
+    theirs.outbox.rotate(1)
+    ours.do(AwaitRetransmission(is_awaited))
+    assert isinstance(pair.deliver(theirs), bolt2.Shutdown)
+    assert ours.channel.closing.started is not is_awaited
+    pair.deliver(theirs)
+    ours.do(AwaitRetransmission(is_waiting=False))
+    pair.settle()
+    for locked_in in ours.told(fx.HtlcLockedIn):
+        assert locked_in.htlc.must_fail
+        pair.fail(ours, locked_in.htlc.id)
+    pair.settle()
+    assert_closed_together(pair)
