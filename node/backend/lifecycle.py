@@ -34,7 +34,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
     """The order protects funds. A part has a second entry only for a step that has to wait."""
     chain, channels, htlcs, sending = node.chain, node.channels, node.htlcs, node.sending
     board, announcer, offers, recovery = node.switchboard, node.announcer, node.offers, node.recovery
-    towers = node.towers
+    towers, interceptor = node.towers, node.interceptor
     look, check_wallet = _spawning(node, chain.look, "look"), _spawning(node, chain.check_wallet, "wallet")
     return (
         # before the chain, which tells the wallet what we have published
@@ -67,9 +67,7 @@ def parts(node: Node, *, is_restored: bool) -> tuple[LifecycleHooks, ...]:
             resume=lambda: announcer.resume(channels.by_id.values()),
             timers={SLOW: announcer.on_tick},
         ),
-        LifecycleHooks(
-            node.interceptor.load, resume=node.interceptor.hold_again, timers={TICK: node.interceptor.on_tick}
-        ),
+        LifecycleHooks(interceptor.load, resume=interceptor.hold_again, timers={TICK: interceptor.on_tick}),
         LifecycleHooks(node.lsp.load, resume=node.lsp.resume, timers={TICK: node.lsp.on_tick}),
         # undecided HTLCs, once the announcer knows the short channel ids and the LSP its orders
         LifecycleHooks(resume=channels.resume_htlcs),

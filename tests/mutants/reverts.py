@@ -139,7 +139,7 @@ REVERTS = (
     Bug(
         "division by zero in forwards to the peer of a recovered channel",
         "channel/limits.py",
-        "0 if not slots or 2 *",
+        "0 if taken < MIN_UNRESERVED_SLOTS or 2 *",
         "0 if 2 *",
         test="tests/node/backend/recovery/test_disk_loss.py::test_a_new_channel_with_the_peer_of_a_recovered_one_forwards",
         also=(Edit("backend/graph/announcer.py", " and not record.channel.is_recovered", ""),),

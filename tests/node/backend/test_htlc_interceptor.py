@@ -1,15 +1,17 @@
 """The HTLC interceptor: settling, redirecting, failing and resuming forwards."""
 
+import json
+
 import pytest
 from backend_bench import Bench
 from crash_story import onion
 from interceptor import Listener
 from road import AMOUNT_MSAT, DELTA, FEE_MSAT, Road
 
-from node.backend.chain.chain_service import ChainService
 from node.backend.payments import interceptor
 from node.backend.payments.interceptor import RETURN_S
 from node.channel import events as ev
+from node.channel.commitments import published
 from node.channel.deadlines import LAST_CLAIM_BLOCKS, MAX_EXPIRY_BLOCKS
 from node.channel.model import FulfillResolution
 from node.crypto.hashes import sha256
@@ -208,11 +210,16 @@ async def test_a_forward_of_a_closed_channel_can_be_settled_until_it_expires(roa
     assert not road.bench.backend.store.meta_values(interceptor.HELD_PREFIX)
 
 
-async def test_a_start_that_refuses_new_htlcs_keeps_the_held_ones(road, monkeypatch):
+async def test_a_start_that_refuses_new_htlcs_keeps_the_held_ones(road):
+    """Here because the peer's commitment is in the mempool."""
     async with Listener(road):
         await to_nowhere(road)
+        commitment = published(road.alice.half.channel, road.alice.half.keys)
+        request = {"id": 1, "method": "sendrawtransaction", "params": [commitment.hex()]}
+        road.bench.chain.exchange(None, json.dumps(request).encode())
+        await road.bench.until(lambda: road.channel(road.alice).spent)
+        await road.bench.settle()
         await road.bench.drop()
-    monkeypatch.setattr(ChainService, "htlc_refusal", lambda *_, **__: "the chain is out of date")
     await road.bench.start()
     assert road.channel(road.alice).received[0].resolution is None
     assert len(road.bench.backend.interceptor.held) == 1

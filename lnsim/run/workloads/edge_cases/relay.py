@@ -29,7 +29,8 @@ EXPIRY_TOO_SOON, CHANNEL_DISABLED, INVALID_ONION_HMAC, UNKNOWN_DETAILS = 0x100E,
 FORMER_POLICY_S, MARGIN_S = 600.0, 30.0
 RECONNECTION_S = 5.0  # for which a forward waits for its next peer
 MAX_EXPIRY_BLOCKS = 2_016
-MAX_SLOTS = 10  # that are worth filling
+MAX_SLOTS = 20  # that are worth filling
+UNRESERVED_SLOTS = 15
 DUST_MSAT, MAX_DUST_HTLCS = 300_000, 4
 
 
@@ -247,7 +248,7 @@ class RelayCases(ProbeCases):
             await self._payee.call("settle", preimage=preimage)
 
     async def _reserved_slots(self) -> None:
-        """The payee has paid no fees, so its small HTLCs get only half of the slots to the payer."""
+        """The payee has paid no fees, so its small HTLCs get only the unreserved slots to the payer: all of a few."""
         topology, name = self._stage.scenario.topology, self._payer.name
         slots = (topology.cluster.channels | topology.peers[self._spec.group].channel_config).get(
             "max_accepted_htlcs", 0
@@ -255,9 +256,11 @@ class RelayCases(ProbeCases):
         if not 1 < slots <= MAX_SLOTS:
             return
         expiry, channel = await self._height() + FINAL_BLOCKS, await self._channel(self._payer)
-        held = [await self._held(name, 10 * AMOUNT_MSAT, expiry, self._payee) for _ in range(0, slots, 2)]
+        count = min(slots - 1, UNRESERVED_SLOTS)
+        small = (0, TEMPORARY_CHANNEL_FAILURE) if count == UNRESERVED_SLOTS else (1, UNKNOWN_DETAILS)
+        held = [await self._held(name, 10 * AMOUNT_MSAT, expiry, self._payee) for _ in range(count)]
         share_msat = 1_000 * channel["capacity_sat"] // slots
-        for less_msat, hop, code in ((1, 0, TEMPORARY_CHANNEL_FAILURE), (0, 1, UNKNOWN_DETAILS)):
+        for less_msat, hop, code in ((1, *small), (0, 1, UNKNOWN_DETAILS)):
             probe = await self._htlc(
                 name, self._draw.randbytes(32).hex(), share_msat - less_msat, expiry, payer=self._payee
             )
