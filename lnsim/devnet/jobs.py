@@ -27,6 +27,7 @@ from lnsim.scenario.check import check_workloads
 from lnsim.scenario.load import load, parse_workloads
 from lnsim.scenario.model import MAX_DURATION_S, OURS, ChannelsSpec, PeersSpec, Scenario
 from lnsim.scenario.network import SinglePeerSpec, feature_settings, node_names
+from lnsim.scenario.rules import CAPABILITIES, KEPT, Capability, unmet
 from lnsim.scenario.stage import RUDE, PeerGroup, chain_of
 from lnsim.scenario.values import seconds_of
 from node.errors import Invalid, Refused
@@ -41,7 +42,6 @@ MAX_FIGURES = 40
 NEEDS_LIGHT_PEERS = wl.ConnectionChurn | wl.SyncStorm | wl.GossipStorm | wl.OnionFlood
 NEEDS_HOST = wl.HostFault | wl.BitcoindFault | wl.SkipTime | wl.Deposit | wl.Open
 ON_A_PROCESS = wl.Kill | wl.Restart | wl.Pause
-WORLD_ONLY = wl.BreachWhileDown | wl.EdgeCases | wl.WalletFault | wl.ClusterFault | wl.InterruptedPayments
 SILENCING = wl.PeerOffline | wl.Wallets | wl.Withhold | wl.StuckHtlcs | wl.Negotiated
 
 
@@ -136,17 +136,11 @@ def _checked(network: KeptNetwork, workload: wl.Workload) -> wl.Workload:
 
 
 def _refuse_impossible(network: KeptNetwork, workload: wl.Workload) -> None:
-    tag = str(workload.__struct_config__.tag)
-    if (
-        isinstance(workload, WORLD_ONLY)
-        or (isinstance(workload, wl.DatabaseAway) and workload.leader_alone)
-        or (isinstance(workload, wl.StuckHtlcs) and workload.by == "race")
-        or (isinstance(workload, wl.Negotiated) and workload.confirms == "commitment")
-        or (isinstance(workload, wl.DataLoss) and (workload.kills or workload.again_after_s))
-    ):
+    tag = wl.tag_of(workload)
+    for need in unmet(workload, CAPABILITIES[KEPT]):
+        if need.capability is Capability.REPORT:
+            raise Refused(f"{tag}: measures a whole run for its report; use `lnsim run`")
         raise Refused(f"{tag}: needs a simulation in this form; use `lnsim run --world`")
-    if isinstance(workload, wl.Growth):
-        raise Refused(f"{tag}: measures a whole run for its report; use `lnsim run`")
     if isinstance(workload, wl.SkipTime) and any(node.driver for node in network.nodes.values()):
         raise Refused(f"{tag}: the clock of another implementation cannot be moved; use `lnsim net mine`")
     if isinstance(workload, wl.FeeSpike | wl.FeeMarket) and network.plan.topology.chain.bitcoind:

@@ -4,7 +4,7 @@ import asyncio
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Coroutine, Iterable, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 from msgspec import Struct, field
 
@@ -14,6 +14,7 @@ from lnsim.run.checks.ledger import ExpectedBalances
 from lnsim.run.derived_metrics import PaymentRateSampler
 from lnsim.run.payment_log import PaymentLog
 from lnsim.run.timing import ScenarioClock, repeat
+from lnsim.scenario.rules import WorkloadRules
 from lnsim.scenario.scopes import end_s
 from lnsim.scenario.stage import PeerNode, Stage, Swarm
 from lnsim.scenario.workloads import HUB, Fault, Lasting, Timed
@@ -74,11 +75,10 @@ class RunContext(Struct, eq=False):
         return swarm
 
 
-class WorkloadRunner(Generic[S]):
+class WorkloadRunner(WorkloadRules[S]):
     """Runs the workload at index `number` of a scenario."""
 
     chance = ""  # part of its RNG's name: changing it changes what each seed generates
-    counters: Sequence[str] = ()  # reported even if they stay 0
 
     def __init__(self, context: RunContext, spec: S, number: int) -> None:
         self._context = context

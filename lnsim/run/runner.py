@@ -51,31 +51,9 @@ from lnsim.run.derived_metrics import SAMPLE_S, PaymentRateSampler, count_forwar
 from lnsim.run.expectations import EndedEarly, ExpectationChecker
 from lnsim.run.host import StageWithHost, host_of
 from lnsim.run.payment_log import PaymentLog
-from lnsim.run.script import ScriptFailed, ScriptRunner
+from lnsim.run.script import ScriptFailed
 from lnsim.run.timing import ScenarioClock
-from lnsim.run.workloads.blocks import ChainEventRunner, FeeMarketRunner, mine_every
-from lnsim.run.workloads.breach_while_down import BreachWhileDownRunner
-from lnsim.run.workloads.channel_churn import ChannelChurnRunner
-from lnsim.run.workloads.cluster_faults import ClusterFaultRunner
-from lnsim.run.workloads.diagnosed_faults import HostFaultRunner
-from lnsim.run.workloads.edge_cases.runner import EdgeCaseRunner
-from lnsim.run.workloads.faults import FaultRunner, PeerOfflineRunner, RollingRestartRunner, TorFaultRunner
-from lnsim.run.workloads.force_closes import ForceCloseRunner
-from lnsim.run.workloads.fundings.dual_opens import DualOpenRunner
-from lnsim.run.workloads.fundings.splices import SpliceRunner
-from lnsim.run.workloads.growth import GrowthRunner
-from lnsim.run.workloads.hold_invoices import HoldInvoiceRunner
-from lnsim.run.workloads.host_faults import BitcoindFaultRunner, DataLossRunner
-from lnsim.run.workloads.interrupted_payments import InterruptedPaymentsRunner
-from lnsim.run.workloads.invalid_htlcs import InvalidHtlcsRunner
-from lnsim.run.workloads.light import LightPeerRunner
-from lnsim.run.workloads.payments import PaymentsWorkloadRunner
-from lnsim.run.workloads.peer_habits import PeerHabitRunner
-from lnsim.run.workloads.possible_payments import PossiblePaymentsRunner
-from lnsim.run.workloads.skip_time import SkipTimeRunner
-from lnsim.run.workloads.wallet_users import ChannelOpenRunner, DepositRunner, WalletMigrationRunner
-from lnsim.run.workloads.wallets import MobileWalletsRunner
-from lnsim.run.workloads.withdrawals import WithdrawalRunner
+from lnsim.run.workloads.blocks import mine_every
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import needs
 from lnsim.scenario.clusters import TAKEOVERS
@@ -83,6 +61,7 @@ from lnsim.scenario.metrics import uncounted
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.network import edges
 from lnsim.scenario.policies import ChannelEnd
+from lnsim.scenario.registry import runners
 from lnsim.scenario.scopes import scopes
 from lnsim.scenario.stage import Stage, chain_of
 from lnsim.scenario.workloads import HUB
@@ -462,47 +441,8 @@ def _first(failures: BaseException) -> BaseException:
     return failures
 
 
-RUNNERS: tuple[tuple[Any, Any], ...] = (
-    (wl.Payments, PaymentsWorkloadRunner),
-    (wl.PossiblePayments, PossiblePaymentsRunner),
-    (wl.Script, ScriptRunner),
-    (wl.Hodl, HoldInvoiceRunner),
-    (wl.Wallets, MobileWalletsRunner),
-    (wl.ChannelChurn, ChannelChurnRunner),
-    (
-        wl.ConnectionChurn | wl.ReconnectStorm | wl.SyncStorm | wl.GossipStorm | wl.OnionFlood | wl.Rude,
-        LightPeerRunner,
-    ),
-    (wl.Kill | wl.Restart | wl.Pause | wl.LinkFault | wl.SlowDisk, FaultRunner),
-    (wl.TorRestart | wl.TorKill | wl.TorControlCut | wl.TorCircuits, TorFaultRunner),
-    (wl.BreachWhileDown, BreachWhileDownRunner),
-    (wl.ForceClose | wl.Cheat | wl.Withhold | wl.Contest | wl.StuckHtlcs, ForceCloseRunner),
-    (wl.RpcErrors | wl.BitcoindRestart | wl.WalletFault, BitcoindFaultRunner),
-    (wl.DatabaseAway | wl.DiskFault | wl.ClockJump, HostFaultRunner),
-    (wl.Partition | wl.HostLoss | wl.DiskHang | wl.DatabaseFailover, ClusterFaultRunner),
-    (wl.InterruptedPayments, InterruptedPaymentsRunner),
-    (wl.DataLoss, DataLossRunner),
-    (wl.PeerHabit, PeerHabitRunner),
-    (wl.PeerOffline, PeerOfflineRunner),
-    (wl.Withdraw, WithdrawalRunner),
-    (wl.Deposit, DepositRunner),
-    (wl.Open, ChannelOpenRunner),
-    (wl.Splice, SpliceRunner),
-    (wl.DualOpen, DualOpenRunner),
-    (wl.MigrateWallet, WalletMigrationRunner),
-    (wl.FeeMarket, FeeMarketRunner),
-    (wl.InvalidHtlcs, InvalidHtlcsRunner),
-    (wl.Growth, GrowthRunner),
-    (wl.SkipTime, SkipTimeRunner),
-    (wl.EdgeCases, EdgeCaseRunner),
-    (wl.RollingRestart, RollingRestartRunner),
-    (wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall, ChainEventRunner),
-)
-
-
 async def run_workload(context: RunContext, workload: wl.Workload, number: int) -> None:
-    runner = next(runner for kinds, runner in RUNNERS if isinstance(workload, kinds))
-    await runner(context, workload, number).run()
+    await runners()[type(workload)](context, workload, number).run()
 
 
 def _versions() -> dict[str, str]:

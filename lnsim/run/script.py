@@ -8,11 +8,15 @@ from typing import Any
 
 from lnsim.run.context import RunContext, WorkloadRunner
 from lnsim.run.payment_runner import Outcome, PaymentRunner, PlannedPayment
+from lnsim.scenario import registry, rules
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.metrics import INTERRUPTED
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.scopes import name_of
 from lnsim.scenario.script import blame, counters_of, load_script
 from lnsim.scenario.workloads import HUB, Script
+from node.errors import Refused
 
 MIN_TURN_S = 0.01  # so that an idle script does not starve the others
 LAST_WORDS_S = 0.1  # after its last payment, for a user to record what it measured
@@ -102,8 +106,20 @@ class User:
         self._context.stage.recorder.observe(f"{self._scope}{figure}", seconds)
 
 
+@registry.workload
 class ScriptRunner(WorkloadRunner[Script]):
     """Runs one `python` entry of a scenario."""
+
+    capability = Capability.CHAIN
+    ends_sessions = True
+
+    @staticmethod
+    def errors(workload: Script, scenario: Scenario) -> FieldErrors:
+        yield from rules.payers("payers", workload.payers, scenario)
+        try:
+            load_script(Path(workload.file))
+        except Refused as error:
+            yield "file", str(error)
 
     def __init__(self, context: RunContext, spec: Script, number: int) -> None:
         super().__init__(context, spec, number)

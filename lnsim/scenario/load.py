@@ -11,13 +11,14 @@ from typing import Any, cast, get_args, get_origin, get_type_hints
 import msgspec
 import yaml
 
+from lnsim.scenario import registry
 from lnsim.scenario.check import check, located
 from lnsim.scenario.foreign import check_leaves
 from lnsim.scenario.model import NodeSpec, PeersSpec, Scenario
 from lnsim.scenario.network import whole
 from lnsim.scenario.running import beside
 from lnsim.scenario.values import example, expand
-from lnsim.scenario.workloads import Script, Workload
+from lnsim.scenario.workloads import Script, Workload, tag_of
 from node.config.model import BackendConfig
 from node.errors import Invalid, Refused
 from node.inputs.files import MAX_TEXT_BYTES, read_text
@@ -28,7 +29,6 @@ from tor.config import HealthCheckConfig, OnionServiceConfig
 
 MAX_FILE_BYTES = MAX_TEXT_BYTES
 FROM_THE_FILE = ("name", "claim")  # its name and its first comment
-WORKLOADS = {kind.__struct_config__.tag: kind for kind in get_args(Workload)}
 NAMED_FIELD = re.compile(r"(unknown|required) field `(.*)`", re.DOTALL)
 PATH = re.compile(r"([A-Za-z_]\w*)|\[(\d+)\]|\.")
 NUMBERED = re.compile(r"\.(\d+)(?=[.\[]|$)")  # workloads.0.rate_per_s is understood too
@@ -194,7 +194,7 @@ def _explain(error: msgspec.ValidationError, raw: Any) -> str:
     elif not named and keys and (valid := example(raw, Scenario, keys, path)):
         message += f"; write for example {valid}"
     if "Invalid value" in message and path.endswith(".run"):
-        message += f"; known workloads: {', '.join(sorted(WORKLOADS))}"
+        message += f"; known workloads: {', '.join(map(tag_of, registry.runners()))}"
     return f"{path.removeprefix('.') or 'top level'}: {message}"
 
 
@@ -209,8 +209,10 @@ def _fields(raw: Any, keys: Sequence[str | int]) -> list[str]:
             kind = get_args(kind)[0]
         else:
             kind = get_type_hints(kind)[str(key)]
-        if isinstance(kind, UnionType):  # a workload, or a section that may be None
-            kind = WORKLOADS[raw["run"]] if kind == Workload else get_args(kind)[0]
+        if kind == registry.AnyWorkload:
+            kind = next(each for each in registry.runners() if tag_of(each) == raw["run"])
+        elif isinstance(kind, UnionType):  # a section that may be None
+            kind = get_args(kind)[0]
     return [name for name in kind.__struct_fields__ if kind is not Scenario or name not in FROM_THE_FILE]
 
 

@@ -10,6 +10,7 @@ from lnsim.scenario.clusters import cpu_limits, other_processes
 from lnsim.scenario.model import OURS, Scenario
 from lnsim.scenario.network import node_names
 from lnsim.scenario.policies import forwarders
+from lnsim.scenario.rules import rules_of
 from lnsim.scenario.scopes import name_of, scopes
 
 ANY_PERCENTILE = re.compile(r"(?P<name>.+)[._]p(?P<percent>\d{1,5}(?:[._]\d+)?)(?:_?m?s)?(?:\.[a-z]+)?")
@@ -74,7 +75,6 @@ COUNTS = {
     ),
     "splices": ("signed", "bumped", "refused", "interrupted", "completed", "payments"),
     "dual_opens": ("signed", "bumped", "refused", "interrupted", "completed", "matched"),
-    "interrupted_payments": ("faults", "adopted"),
     "soak": ("samples", "failed"),
     "skipped": ("days", "blocks"),
     "alarms": ("named_fault",),
@@ -186,6 +186,7 @@ def _usual(name: str) -> str:
 
 def _names(scenario: Scenario) -> Iterator[str]:
     yield from (f"{kind}.{name}" for kind, names in COUNTS.items() for name in names)
+    yield from (name for workload in scenario.workloads for name in rules_of(workload).counters)
     yield from (f"{name}.{figure}" for name in TIMES for figure in OF_TIMES)
     yield from (f"{name}.{figure}" for name in _gauges(scenario) for figure in OF_A_GAUGE)
     if any(isinstance(each, wl.Growth) for each in scenario.workloads):

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 from msgspec import Meta, Struct
 from msgspec.structs import asdict
 
-from lnsim.scenario.workloads import Workload
+from lnsim.scenario import registry
 
 MAX_FRONTENDS = 16  # of one run, on one machine
 MAX_PEERS_WITH_CHANNELS = 500  # each is a whole node
@@ -202,7 +202,7 @@ class Scenario(ScenarioSection, frozen=True, kw_only=True):
 
     duration_s: Annotated[float, Meta(gt=0, le=MAX_DURATION_S)]
     topology: Topology = Topology()
-    workloads: tuple[Workload, ...] = ()
+    workloads: "tuple[registry.AnyWorkload, ...]" = ()
     expect: tuple[str, ...] = ()  # lnsim.scenario.expectation
     fail_fast: bool = False  # end as soon as one of them can't hold any more
     modes: tuple[str, ...] = ("cluster", "world")  # in which it makes sense

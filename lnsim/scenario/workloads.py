@@ -1,4 +1,4 @@
-"""The traffic and faults that a scenario file can list under `workloads`, tagged by `run`.
+"""The fields of the workloads that stages and generators read too, tagged by `run`. Their runners have the rest.
 
 `start_s` counts from the moment everything is built; `duration_s` None means to the end of the scenario.
 """
@@ -19,13 +19,8 @@ HUB = "hub"  # the node under test, where a workload names payers and payees
 ANY_FRONTEND = "frontend"  # a fault's `what`: any of them, drawn from the seed
 BACKEND = "backend"  # of two, the one that leads just then
 STANDBY = "standby"  # and the other
-ALL_BACKENDS, ALL_FRONTENDS, DATABASE, BITCOIND, PEERS = (
-    "backends",
-    "frontends",
-    "database",
-    "bitcoind",
-    "peers",
-)
+ALL_BACKENDS, ALL_FRONTENDS, PEERS = "backends", "frontends", "peers"
+DATABASE, BITCOIND = "database", "bitcoind"
 
 
 class Timed(Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, tag_field="run"):
@@ -376,16 +371,6 @@ class DatabaseFailover(Fault, frozen=True, kw_only=True, tag="database_failover"
     for_s: Rate = 15.0
 
 
-class InterruptedPayments(Timed, frozen=True, kw_only=True, tag="interrupted_payments"):
-    """One payment for each of the interruptions and each of its ten messages. The run lasts until all have ended.
-
-    kill and restart hit the backend, and cut the links. reset is a cut that only the frontends see.
-    """
-
-    group: str
-    interruptions: tuple[str, ...] = ("kill", "restart", "cut", "reset")
-
-
 class RpcErrors(Fault, frozen=True, kw_only=True, tag="rpc_errors"):
     """A share of the hub's calls to bitcoind fails: with an RPC error, with HTTP 503, or executed but never answered."""
 
@@ -671,66 +656,11 @@ class SkipTime(Fault, frozen=True, kw_only=True, tag="skip_time"):
     by_s: Annotated[float, Meta(ge=600, le=30 * 86_400)] = 86_400.0
 
 
-Workload = (
-    Payments
-    | Script
-    | Hodl
-    | Wallets
-    | ConnectionChurn
-    | ReconnectStorm
-    | SyncStorm
-    | GossipStorm
-    | OnionFlood
-    | ChannelChurn
-    | Rude
-    | InvalidHtlcs
-    | Growth
-    | EdgeCases
-    | PossiblePayments
-    | Kill
-    | Restart
-    | Pause
-    | RollingRestart
-    | LinkFault
-    | SlowDisk
-    | DatabaseAway
-    | DiskFault
-    | ClockJump
-    | Partition
-    | HostLoss
-    | DiskHang
-    | DatabaseFailover
-    | InterruptedPayments
-    | RpcErrors
-    | BitcoindRestart
-    | WalletFault
-    | DataLoss
-    | PeerOffline
-    | PeerHabit
-    | Withdraw
-    | Deposit
-    | Open
-    | Splice
-    | DualOpen
-    | MigrateWallet
-    | TorRestart
-    | TorKill
-    | TorControlCut
-    | TorCircuits
-    | ForceClose
-    | Cheat
-    | BreachWhileDown
-    | Withhold
-    | Contest
-    | StuckHtlcs
-    | Mine
-    | Reorg
-    | FeeSpike
-    | FeeMarket
-    | BlockStall
-    | SkipTime
-)
+def tag_of(workload: Timed | type[Timed]) -> str:
+    return str(workload.__struct_config__.tag)
 
+
+Workload = Timed  # any of `lnsim.scenario.registry`
 PINS = frozenset({"pin", "crowd"})  # ways of a Contest that no block is to end
 ByForce = ForceClose | Cheat | Withhold | Contest | StuckHtlcs
 HostFault = DatabaseAway | DiskFault | ClockJump

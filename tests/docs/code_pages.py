@@ -5,6 +5,9 @@ from itertools import zip_longest
 
 from markup import ROOT, codes, page, table
 
+from lnsim.scenario.registry import runners
+from lnsim.scenario.rules import CAPABILITIES, Capability
+from lnsim.scenario.workloads import tag_of
 from node.backend.features import FEATURES
 from node.errors import ErrorCode
 from node.wire.features import Feature
@@ -44,6 +47,22 @@ def scenario_library() -> str:
     files = sorted((ROOT / "scenarios").glob("*.yaml"))
     rows = ((f"`{path.name}`", path.read_text().partition("\n")[0].removeprefix("# ")) for path in files)
     return table(("File", "Claim"), rows)
+
+
+def stages() -> str:
+    rows = [
+        f"| Workloads | {' | '.join(map(str.capitalize, CAPABILITIES))} |",
+        "|---" * (1 + len(CAPABILITIES)) + "|",
+    ]
+    for capability in Capability:
+        tags = (
+            f"`{tag_of(kind)}`"
+            for kind, rules in runners().items()
+            if rules.capability_of(kind) is capability
+        )
+        cells = ("yes" if capability in able else "" for able in CAPABILITIES.values())
+        rows.append(f"| {', '.join(tags)} | {' | '.join(cells)} |")
+    return "\n".join(rows)
 
 
 def layers() -> str:

@@ -11,7 +11,7 @@ import lndapi.config
 import tor.config
 from lnsim.scenario import metrics
 from lnsim.scenario.model import Scenario
-from lnsim.scenario.workloads import Workload
+from lnsim.scenario.registry import AnyWorkload
 from node.config.balancer import BalancerConfig
 from node.config.model import BackendConfig, FrontendConfig, StandaloneConfig
 from node.config.tower import TowerConfig
@@ -56,7 +56,7 @@ def configuration() -> str:
 def scenario_sections() -> dict[str, list[tuple[str, mi.Field]]]:
     """The fields of a file, and those of each workload by its name."""
     top = leaves(mi.type_info(Scenario), but=("workloads", "name", "claim"))
-    return {"": list(top), **{each.tag: list(leaves(each)) for each in mi.type_info(Workload).types}}
+    return {"": list(top), **{each.tag: list(leaves(each)) for each in mi.type_info(AnyWorkload).types}}
 
 
 def scenario_fields() -> str:

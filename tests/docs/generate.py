@@ -46,6 +46,7 @@ BLOCKS = {
     "decisions": code_pages.decisions,
     "feature bits": code_pages.feature_bits,
     "layers": code_pages.layers,
+    "stages": code_pages.stages,
     "scenario library": code_pages.scenario_library,
     "scenario metrics": field_pages.scenario_metrics,
 }

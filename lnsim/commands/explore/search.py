@@ -16,6 +16,7 @@ from lnsim.commands.explore.generate import has_calm_areas, scenario_of, with_fa
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import Scenario, Topology
+from lnsim.scenario.rules import rules_of
 from node.errors import Refused
 
 if TYPE_CHECKING:
@@ -263,35 +264,11 @@ def _fewer(scenario: Scenario) -> Iterator[Scenario]:
 
 
 def _milder(workload: wl.Workload) -> Iterator[wl.Workload]:
-    if isinstance(workload, wl.Payments):
-        if workload.rate_per_s is not None and workload.rate_per_s > 0.5:
-            yield replace(workload, rate_per_s=workload.rate_per_s / 2)
-        if workload.multipart:
-            yield replace(workload, multipart=0.0)
-        if workload.offers:
-            yield replace(workload, offers=0.0)
-    if isinstance(workload, wl.StuckHtlcs) and workload.htlcs > 1:
-        yield replace(workload, htlcs=workload.htlcs // 2)
-    if isinstance(workload, wl.StuckHtlcs) and workload.dust_htlcs:
-        yield replace(workload, dust_htlcs=0)
-    if isinstance(workload, wl.FeeMarket) and (workload.estimate_lag_blocks or workload.estimate_error):
-        yield replace(workload, estimate_lag_blocks=0, estimate_error=0.0)
-    if isinstance(workload, wl.DataLoss) and (workload.kills or workload.again_after_s):
-        yield replace(workload, kills=0, again_after_s=None)
-    if isinstance(workload, wl.InvalidHtlcs | wl.OnionFlood) and (half := len(workload.ways) // 2):
-        yield replace(workload, ways=workload.ways[:half])
-        yield replace(workload, ways=workload.ways[half:])
-    if isinstance(workload, wl.EdgeCases) and (half := len(workload.areas) // 2):
-        yield replace(workload, areas=workload.areas[:half])
-        yield replace(workload, areas=workload.areas[half:])
-    if isinstance(workload, wl.Negotiated) and workload.interruptions:
-        yield replace(workload, interruptions=(), after=(), after_each_message=False)
-    if isinstance(workload, wl.Negotiated) and workload.bumps:
-        yield replace(workload, bumps=workload.bumps - 1)
+    yield from rules_of(workload).milder(workload)
     if isinstance(workload, wl.Fault) and workload.every_s is not None:
         yield replace(workload, every_s=None)
-    if isinstance(workload, wl.Pause | wl.LinkFault | wl.SlowDisk | wl.DatabaseAway) and workload.for_s > 0.5:
-        yield replace(workload, for_s=round(workload.for_s / 2, 3))
+    if isinstance(workload, wl.Fault) and (for_s := getattr(workload, "for_s", 0.0)) > 0.5:
+        yield replace(workload, for_s=round(for_s / 2, 3))
 
 
 def _with(scenario: Scenario, topology: Topology) -> Scenario:

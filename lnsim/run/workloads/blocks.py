@@ -1,11 +1,20 @@
 """Chain workloads: periodic blocks, reorgs, fee spikes, fee markets and block stalls."""
 
 import asyncio
+import random
+from collections.abc import Iterator
+from itertools import pairwise
 from typing import assert_never
 
-from lnsim.chain.fee_market import EstimatorModel, schedule
+from msgspec.structs import replace
+
+from lnsim.chain.fee_market import MAX_BLOCKS, EstimatorModel, schedule
 from lnsim.run.context import RepeatingRunner, RunContext, WorkloadRunner
+from lnsim.scenario import registry
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.check import needs
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.stage import chain_of
 
 EMPTY_BLOCKS_PER_KW = 250  # 1 sat/vB: what blocks take where nobody fills them
@@ -21,10 +30,27 @@ async def mine_every(context: RunContext, interval_s: float) -> None:
             await chain_of(context.stage).mine(1)
 
 
+@registry.workload
 class FeeMarketRunner(WorkloadRunner[wl.FeeMarket]):
     """Runs one `fee_market` entry; the chain follows it from then on."""
 
     chance = "estimates"
+
+    @staticmethod
+    def errors(workload: wl.FeeMarket, scenario: Scenario) -> FieldErrors:
+        blocks = [block for block, _ in workload.trace]
+        if blocks[:1] != [0] or blocks[-1] > MAX_BLOCKS or any(a >= b for a, b in pairwise(blocks)):
+            yield (
+                "trace",
+                f"has the blocks {blocks}; begin with 0, and let them rise to at most {MAX_BLOCKS:,}",
+            )
+        if needs(scenario, wl.FeeSpike):
+            yield "run", "fee_market and fee_spike both set the fees; put the spike into the trace"
+
+    @staticmethod
+    def milder(workload: wl.FeeMarket) -> Iterator[wl.FeeMarket]:
+        if workload.estimate_lag_blocks or workload.estimate_error:
+            yield replace(workload, estimate_lag_blocks=0, estimate_error=0.0)
 
     async def run(self) -> None:
         spec = self._spec
@@ -36,8 +62,17 @@ class FeeMarketRunner(WorkloadRunner[wl.FeeMarket]):
         )
 
 
+@registry.workload
 class ChainEventRunner(RepeatingRunner[OnChain]):
     """Runs one entry that mines, reorganises, raises fees or stalls."""
+
+    capability = Capability.CHAIN
+
+    @staticmethod
+    def drawn(draw: random.Random, scenario: Scenario, for_s: float) -> Iterator[OnChain]:
+        yield wl.Reorg(depth=draw.randint(1, 2))
+        yield wl.BlockStall(for_s=for_s)
+        yield wl.FeeSpike(feerate_per_kw=5_000, for_s=for_s)
 
     async def _act(self) -> None:
         spec, chain = self._spec, chain_of(self._stage)

@@ -7,7 +7,11 @@ from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.checks.balances import PHASE_FORCED
 from lnsim.run.context import WorkloadRunner
 from lnsim.run.host import host_of
+from lnsim.run.workloads.force_closes import ForceCloseRunner
+from lnsim.scenario import registry
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.stage import PeerNode, chain_of
 from node.config.model import ChannelConfig
 
@@ -19,8 +23,18 @@ SPARE_BLOCKS = 3  # after the delay, in which the peer would sweep its balance
 TOWER_DOWN_BLOCKS = 2
 
 
+@registry.workload
 class BreachWhileDownRunner(WorkloadRunner[wl.BreachWhileDown]):
     counters = ("closes.cheated", "closes.nothing_to_steal", "closes.punished_by_tower")
+    capability = Capability.SIMULATION
+
+    @staticmethod
+    def errors(workload: wl.BreachWhileDown, scenario: Scenario) -> FieldErrors:
+        yield from ForceCloseRunner.errors(workload, scenario)
+        if not scenario.topology.cluster.tower:
+            yield "run", "nobody would punish the breach; set topology.cluster.tower: true"
+        if workload.every_s is not None:
+            yield "every_s", "breach_while_down happens once; leave it out"
 
     async def run(self) -> None:
         host, peers = host_of(self._stage), self._context.whole(self._spec.group)

@@ -7,7 +7,10 @@ from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.context import WorkloadRunner
 from lnsim.run.timing import ramped, ramped_arrivals
+from lnsim.scenario import registry, rules
 from lnsim.scenario.metrics import COUNTS
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import ChannelChurn
 from node.errors import ErrorCode
@@ -19,11 +22,18 @@ POLL_S = 0.5
 MAX_EXCHANGE_S = 0.1  # in which the few messages of a close go to and fro
 
 
+@registry.workload
 class ChannelChurnRunner(WorkloadRunner[ChannelChurn]):
     """Runs one `channel_churn` entry: open, wait until usable, leave it open for a while, close."""
 
     chance = "who opens"
     counters = tuple(f"channels.{figure}" for figure in COUNTS["channels"])
+    capability = Capability.CHAIN
+
+    @staticmethod
+    def errors(workload: ChannelChurn, scenario: Scenario) -> FieldErrors:
+        yield from rules.group(workload.group, scenario, light=False)
+        yield from rules.one_of("arrivals", workload.arrivals, ("poisson", "fixed"))
 
     async def run(self) -> None:
         context, spec = self._context, self._spec

@@ -1,17 +1,24 @@
 """Faults between the hosts of the hub's cluster, and the invariant that payments resume while one backend can serve."""
 
 import asyncio
+import random
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, suppress
 from typing import assert_never
 
 import msgspec
+from msgspec.structs import replace
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.checks.afterwards import AMOUNT_MSAT, SPARE, pay
 from lnsim.run.checks.liveness import simulated_peers
 from lnsim.run.context import RepeatingRunner
 from lnsim.run.host import host_of
+from lnsim.scenario import registry, rules
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.check import frontends
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.stage import chain_of
 from node.config.model import BackendConfig
 
@@ -20,11 +27,46 @@ RESUME_S = 60.0  # and one lease
 PROBE_S = 5.0
 
 
+@registry.workload
 class ClusterFaultRunner(RepeatingRunner[wl.ClusterFault]):
     """Runs one `partition`, `host_loss`, `disk_hang` or `database_failover` entry."""
 
     _served_s = 0.0  # when the hub last served, or had an excuse
     _failure = ""
+    capability = Capability.SIMULATION
+    ends_sessions = True
+
+    @staticmethod
+    def errors(workload: wl.ClusterFault, scenario: Scenario) -> FieldErrors:
+        has_standby = scenario.topology.cluster.standby
+        backends = (wl.BACKEND, wl.STANDBY) if has_standby else (wl.BACKEND,)
+        fronts = (wl.ANY_FRONTEND, *frontends(scenario))
+        match workload:
+            case wl.Partition():
+                yield from _partition_errors(
+                    workload, (*backends, wl.ALL_BACKENDS), (*fronts, wl.ALL_FRONTENDS)
+                )
+            case wl.HostLoss():
+                yield from rules.process(workload.what, (*backends, *fronts))
+            case wl.DiskHang():
+                yield from rules.process(workload.what, backends)
+            case wl.DatabaseFailover() if not has_standby:
+                yield "run", "SQLite has no replica; set topology.cluster.standby: true"
+
+    @staticmethod
+    def drawn(draw: random.Random, scenario: Scenario, for_s: float) -> Iterator[wl.ClusterFault]:
+        one, other = draw.sample((wl.ALL_FRONTENDS, draw.choice((wl.BACKEND, wl.BACKEND, wl.PEERS))), 2)
+        server = draw.choice((wl.BITCOIND, wl.DATABASE)) if scenario.topology.cluster.standby else wl.BITCOIND
+        ways = (
+            wl.Partition(between=(one, other), one_way=draw.random() < 0.5),
+            wl.Partition(between=(one, other), how="reset", one_way=True),
+            wl.Partition(between=(one, other), how="throttle", bytes_per_s=draw.choice((2_000, 20_000))),
+            wl.Partition(between=(wl.BACKEND, server), how=draw.choice(("drop", "reject"))),
+        )
+        yield replace(draw.choice(ways), for_s=for_s)
+        yield wl.HostLoss(what=draw.choice((wl.BACKEND, wl.ANY_FRONTEND)), for_s=for_s)
+        yield wl.DiskHang(for_s=for_s)
+        yield wl.DatabaseFailover(for_s=for_s)
 
     async def _act(self) -> None:
         spec, faults = self._spec, host_of(self._stage).cluster
@@ -116,3 +158,27 @@ class ClusterFaultRunner(RepeatingRunner[wl.ClusterFault]):
         else:
             self._served_s = self._context.clock.now_s()
             self._ledger.violations.setdefault(RESUMES, [])
+
+
+def _partition_errors(
+    workload: wl.Partition, backends: tuple[str, ...], fronts: tuple[str, ...]
+) -> FieldErrors:
+    servers = (wl.DATABASE, wl.BITCOIND) if wl.STANDBY in backends else (wl.BITCOIND,)
+    roles = set(workload.between)
+    for role in workload.between:
+        yield from rules.one_of("between", role, (*backends, *fronts, *servers, wl.PEERS))
+    yield from rules.one_of("how", workload.how, ("drop", "reject", "reset", "throttle"))
+    if not any(
+        roles & {*ones} and roles & {*others}
+        for ones, others in ((backends, fronts + servers), (fronts, (wl.PEERS,)))
+    ):
+        yield (
+            "between",
+            f"{' and '.join(workload.between)} have no connection; name a backend and a frontend or a server, or a frontend and peers",
+        )
+    if roles & {*servers} and (workload.one_way or workload.how not in ("drop", "reject")):
+        yield "how", "a server's connections are simulated call by call; use drop or reject, without one_way"
+    if workload.one_way and workload.how == "reject":
+        yield "one_way", "both ends see a reject; use drop or reset"
+    if (workload.how == "throttle") != (workload.bytes_per_s is not None):
+        yield "bytes_per_s", "goes with how: throttle; set both or neither"

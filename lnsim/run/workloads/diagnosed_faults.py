@@ -1,17 +1,23 @@
 """Faults of the hub's database, disk and clock, and the invariant that its alarms name them."""
 
 import asyncio
-from collections.abc import AsyncIterator
+import random
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import assert_never
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import RepeatingRunner
 from lnsim.run.host import host_of
+from lnsim.scenario import registry, rules
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import needs
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability, Need
+from node.runtime.diagnosis.clock import MAX_STEP_S
 from node.schema.status import AlarmInfo
 
+DISK_FAULTS = ("full", "read_only")
 DIAGNOSED = "the most urgent alarm names a fault that has lasted, and ends with it"
 LASTED_S = 8  # of answers in a row; shorter faults are not judged
 ANSWER_S = 5.0
@@ -19,8 +25,42 @@ POLL_S = 1.0
 MAX_POLLS = 60  # for the alarm's end, while other faults keep the backend down
 
 
+@registry.workload
 class HostFaultRunner(RepeatingRunner[wl.HostFault]):
     """Runs one `database_away`, `disk_fault` or `clock_jump` entry."""
+
+    @classmethod
+    def capability_of(cls, kind: type[wl.HostFault]) -> Capability:
+        return Capability.OWN_NODE if kind is wl.DatabaseAway else Capability.HOST_FAULTS
+
+    @staticmethod
+    def field_needs(workload: wl.HostFault) -> Iterator[Need]:
+        if isinstance(workload, wl.DatabaseAway) and workload.freezes:
+            yield Need(Capability.HOST_FAULTS, "freezes", "a database that freezes")
+        if isinstance(workload, wl.DatabaseAway) and workload.leader_alone:
+            yield Need(Capability.SIMULATION, "leader_alone", "a database that only the leader loses")
+
+    @staticmethod
+    def errors(workload: wl.HostFault, scenario: Scenario) -> FieldErrors:
+        if isinstance(workload, wl.DatabaseAway) and workload.freezes and workload.leader_alone:
+            yield "freezes", "a database freezes for every backend; leave out leader_alone"
+        if isinstance(workload, wl.DiskFault):
+            yield from rules.one_of("how", workload.how, DISK_FAULTS)
+        if isinstance(workload, wl.ClockJump) and abs(workload.by_s) <= MAX_STEP_S:
+            yield (
+                "by_s",
+                f"{workload.by_s:g} s is a correction, which the node follows; use more than {MAX_STEP_S:g} either way",
+            )
+
+    @classmethod
+    def may_end_sessions(cls, workload: wl.HostFault, scenario: Scenario) -> bool:
+        return isinstance(workload, wl.DiskFault)
+
+    @staticmethod
+    def drawn(draw: random.Random, scenario: Scenario, for_s: float) -> Iterator[wl.HostFault]:
+        yield wl.DatabaseAway(for_s=for_s, freezes=draw.random() < 0.5)
+        yield wl.DiskFault(for_s=for_s, how=draw.choice(DISK_FAULTS))
+        yield wl.ClockJump(for_s=for_s, by_s=86_400.0 * draw.choice((-31, -2, 2, 31)))
 
     async def _act(self) -> None:
         spec, lasting = self._spec, self._context.host_faults

@@ -2,19 +2,23 @@
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
 from typing import Any, assert_never
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lnsim.process.api_client import CallableNode, CallFailed, CallUnanswered, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.balances import PHASE_OPEN
 from lnsim.run.context import RepeatingRunner, RunContext
 from lnsim.run.host import host_of
+from lnsim.scenario import registry, rules
 from lnsim.scenario import workloads as wl
-from lnsim.scenario.model import MAX_DURATION_S
+from lnsim.scenario.check import MIN_FULL_PER_KW
+from lnsim.scenario.model import MAX_DURATION_S, FieldErrors, Scenario
+from lnsim.scenario.rules import CLOSERS, Capability, Need
 from lnsim.scenario.stage import PeerNode, chain_of
 from lnsim.scenario.workloads import HUB
 from node.channel.deadlines import MIN_FINAL_BLOCKS
@@ -22,6 +26,8 @@ from node.errors import ErrorCode
 from node.schema.api import AsyncApi
 from node.schema.payments import PaymentOutcome
 
+STUCK_CLOSERS = ("deadline", wl.HUB, "peer", "race")
+DIRECTIONS = ("incoming", "outgoing")
 ASK_TIMEOUT_S = 60.0  # for a backend to be back
 CHEAT_TIMEOUT_S = 30.0  # for a payment that makes an old state worth more than the newest
 HELD_TIMEOUT_S = 20.0
@@ -45,11 +51,54 @@ class HeldPayment(Struct, frozen=True):
     channels: tuple[str, ...]
 
 
+@registry.workload
 class ForceCloseRunner(RepeatingRunner[wl.ByForce]):
     """Runs one entry that force-closes channels."""
 
     chance = "whose channel"
     counters = tuple(f"closes.{figure}" for figure in FIGURES)
+
+    @staticmethod
+    def field_needs(workload: wl.ByForce) -> Iterator[Need]:
+        if isinstance(workload, wl.StuckHtlcs) and workload.by == "race":
+            yield Need(Capability.SIMULATION, "by", "race")
+
+    @staticmethod
+    def errors(workload: wl.ByForce, scenario: Scenario) -> FieldErrors:
+        yield from rules.group(workload.group, scenario, light=False)
+        if not isinstance(workload, wl.ForceClose):
+            yield from rules.simulated("group", (workload.group,), scenario)
+        if any(workload.group in between.of for between in scenario.topology.channels):
+            yield "group", "a group that has channels with the hub alone: topology.channels gives it others"
+        if isinstance(workload, wl.ForceClose) and workload.by not in CLOSERS:
+            yield "by", f"one of {', '.join(CLOSERS)}"
+        if isinstance(workload, wl.StuckHtlcs):
+            yield from rules.one_of("direction", workload.direction, DIRECTIONS)
+            yield from rules.one_of("by", workload.by, STUCK_CLOSERS)
+            if workload.amount_msat[0] > workload.amount_msat[1]:
+                yield "amount_msat", "the smaller amount first"
+        if isinstance(workload, wl.Contest):
+            yield from rules.ways(workload.ways, wl.Contest(payers=(), group="").ways)
+            if (
+                set(workload.ways) & wl.PINS
+                and (scenario.topology.chain.min_feerate_per_kw or 0) < MIN_FULL_PER_KW
+            ):
+                yield (
+                    "ways",
+                    f"the next block would confirm the pin; set topology.chain.min_feerate_per_kw: {MIN_FULL_PER_KW}",
+                )
+        if isinstance(workload, wl.Withhold | wl.Contest):
+            yield from rules.ends(
+                wl.Hodl(payers=workload.payers, payees=(workload.group,), amount_msat=workload.amount_msat),
+                scenario,
+            )
+
+    @staticmethod
+    def milder(workload: wl.ByForce) -> Iterator[wl.ByForce]:
+        if isinstance(workload, wl.StuckHtlcs) and workload.htlcs > 1:
+            yield replace(workload, htlcs=workload.htlcs // 2)
+        if isinstance(workload, wl.StuckHtlcs) and workload.dust_htlcs:
+            yield replace(workload, dust_htlcs=0)
 
     @property
     def _peers(self) -> Sequence[PeerNode]:

@@ -12,6 +12,8 @@ from lnsim.report.quantity import format_metric
 from lnsim.run.checks.afterwards import pay
 from lnsim.run.context import RunContext, WorkloadRunner
 from lnsim.run.timing import repeat
+from lnsim.scenario import registry, rules
+from lnsim.scenario import workloads as wl
 from lnsim.scenario.metrics import (
     CALL_COST,
     CONTAINER,
@@ -23,6 +25,8 @@ from lnsim.scenario.metrics import (
     WORST_CALL,
     WORST_CONTAINER,
 )
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.scopes import ALL, WARMUP
 from lnsim.scenario.workloads import HUB, Growth
 
@@ -33,10 +37,21 @@ EXPIRY_S = 60  # of the invoices that nobody pays
 Call = Callable[[], Awaitable[Any]]
 
 
+@registry.workload
 class GrowthRunner(WorkloadRunner[Growth]):
     """Runs one `growth` entry."""
 
     counters = (f"{SOAK}failed",)
+    capability = Capability.REPORT
+    ends_sessions = True
+
+    @staticmethod
+    def errors(workload: Growth, scenario: Scenario) -> FieldErrors:
+        yield from rules.group(workload.group, scenario, light=False)
+        if scenario.topology.peers[workload.group].count < 2:
+            yield "group", f"{workload.group} has one peer, and a forward needs two; raise its count"
+        if sum(isinstance(each, wl.Growth) for each in scenario.workloads) > 1:
+            yield "run", "at most one growth in a scenario"
 
     def __init__(self, context: RunContext, spec: Growth, number: int) -> None:
         super().__init__(context, spec, number)

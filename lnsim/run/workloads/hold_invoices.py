@@ -6,6 +6,9 @@ import hashlib
 from lnsim.process.api_client import CallFailed, CallUnanswered, calls
 from lnsim.run.checks.ledger import LateOutcome, UnansweredPayment
 from lnsim.run.context import WorkloadRunner
+from lnsim.scenario import registry, rules
+from lnsim.scenario.model import HOLDING, FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.workloads import Hodl
 from node.errors import ErrorCode
 
@@ -14,11 +17,18 @@ RETRY_S = 0.5
 TIMEOUT_MARGIN_S = 60.0  # added to the hold time, for the payer's timeout
 
 
+@registry.workload
 class HoldInvoiceRunner(WorkloadRunner[Hodl]):
     """Keeps `in_flight` held payments going, each with its own holder."""
 
     chance = "who holds"
     counters = ("hodl.settled", "hodl.failed", "hodl.unknown")
+    capability = Capability.CHAIN
+
+    @staticmethod
+    def errors(workload: Hodl, scenario: Scenario) -> FieldErrors:
+        yield from rules.ends(workload, scenario)
+        yield from rules.ours("payees", workload.payees, scenario, HOLDING)
 
     async def run(self) -> None:
         context, spec = self._context, self._spec

@@ -1,18 +1,27 @@
 """Workloads that break the hub's bitcoind, wallet or disk. Only deterministic simulations have them."""
 
 import asyncio
+import random
+from collections.abc import Iterator
 from typing import assert_never
+
+from msgspec.structs import replace
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.balances import PHASE_FORCED, PHASE_OPEN
 from lnsim.run.context import RepeatingRunner, WorkloadRunner
 from lnsim.run.host import host_of
+from lnsim.scenario import registry, rules
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability, Need
 from lnsim.scenario.workloads import HUB, DataLoss
 from node.channel.model import UpdateState
 from node.schema.channels import ChannelInfo
 
+WALLET_FAULTS = ("locked", "unloaded", "missing")
+RESTORES = ("static_backup", "database", "snapshot")
 ALARMED = "an unusable wallet raises an alarm"
 ALARM_S = 12.0  # for a hub that is up all the time: it looks at bitcoind every five seconds
 ALARM_POLL_S = 1.0
@@ -24,10 +33,30 @@ DECIDED_POLL_S = 0.5
 REMOVING = frozenset(state.name.lower() for state in UpdateState if state > UpdateState.COMMITTED)
 
 
+@registry.workload
 class BitcoindFaultRunner(RepeatingRunner[wl.BitcoindFault]):
     """Runs one `rpc_errors`, `bitcoind_restart` or `wallet_fault` entry."""
 
     counters = ("bitcoind.failed_calls", "bitcoind.failovers")
+
+    @classmethod
+    def capability_of(cls, kind: type[wl.BitcoindFault]) -> Capability:
+        return Capability.SIMULATION if kind is wl.WalletFault else Capability.HOST_FAULTS
+
+    @staticmethod
+    def errors(workload: wl.BitcoindFault, scenario: Scenario) -> FieldErrors:
+        if isinstance(workload, wl.WalletFault):
+            yield from rules.one_of("how", workload.how, WALLET_FAULTS)
+            if scenario.topology.cluster.wallet_kind == "builtin":
+                yield (
+                    "run",
+                    "the built-in wallet cannot be locked or unloaded; set topology.cluster.wallet_kind: bitcoind",
+                )
+
+    @staticmethod
+    def drawn(draw: random.Random, scenario: Scenario, for_s: float) -> Iterator[wl.BitcoindFault]:
+        yield wl.RpcErrors(for_s=for_s)
+        yield wl.BitcoindRestart(for_s=for_s, freezes=draw.random() < 0.4)
 
     async def _act(self) -> None:
         spec, host = self._spec, host_of(self._stage)
@@ -87,8 +116,37 @@ class BitcoindFaultRunner(RepeatingRunner[wl.BitcoindFault]):
         violations.append(f"{wl.HUB}: {fault} for {ALARM_S:g} s, and no urgent alarm")
 
 
+@registry.workload
 class DataLossRunner(WorkloadRunner[DataLoss]):
     """Runs the `data_loss` entry."""
+
+    capability = Capability.HOST_STATE
+    ends_sessions = True
+
+    @staticmethod
+    def field_needs(workload: DataLoss) -> Iterator[Need]:
+        if workload.kills or workload.again_after_s:
+            yield Need(
+                Capability.SIMULATION, "kills" if workload.kills else "again_after_s", "a second failure"
+            )
+
+    @staticmethod
+    def errors(workload: DataLoss, scenario: Scenario) -> FieldErrors:
+        yield from rules.one_of("restore", workload.restore, RESTORES)
+        if workload.restore != "static_backup" and workload.age_s > workload.start_s:
+            yield (
+                "age_s",
+                f"{workload.age_s:g} s would be before the start; at most start_s, {workload.start_s:g}",
+            )
+        if scenario.topology.cluster.standby:
+            yield "run", "data_loss is for a node on SQLite; leave topology.cluster.standby out"
+        if sum(isinstance(each, wl.DataLoss) for each in scenario.workloads) > 1:
+            yield "run", "at most one data_loss in a scenario"
+
+    @staticmethod
+    def milder(workload: DataLoss) -> Iterator[DataLoss]:
+        if workload.kills or workload.again_after_s:
+            yield replace(workload, kills=0, again_after_s=None)
 
     async def run(self) -> None:
         context, spec = self._context, self._spec

@@ -1,15 +1,21 @@
 """Takes the backend or the link away at each message of a payment's commitment exchanges, and checks the adoption."""
 
 import asyncio
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import product
+
+from msgspec.structs import replace
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks.afterwards import pay
 from lnsim.run.context import WorkloadRunner
 from lnsim.run.host import host_of
+from lnsim.scenario import registry, rules
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.stage import PeerNode
 
 ADOPTED = "an interrupted exchange goes on, and idle sessions are adopted"
@@ -19,10 +25,39 @@ CAUGHT_S, BACK_S, POLL_S = 5.0, 90.0, 0.25
 CUT_S = 0.3
 
 
-class InterruptedPaymentsRunner(WorkloadRunner[wl.InterruptedPayments]):
+class InterruptedPayments(wl.Timed, frozen=True, kw_only=True, tag="interrupted_payments"):
+    """One payment for each of the interruptions and each of its ten messages. The run lasts until all have ended.
+
+    kill and restart hit the backend, and cut the links. reset is a cut that only the frontends see.
+    """
+
+    group: str
+    interruptions: tuple[str, ...] = ("kill", "restart", "cut", "reset")
+
+
+@registry.workload
+class InterruptedPaymentsRunner(WorkloadRunner[InterruptedPayments]):
     """The first peer of the group pays or is paid, and the second is idle."""
 
     counters = ("interrupted_payments.faults", "interrupted_payments.adopted")
+    capability = Capability.SIMULATION
+
+    @staticmethod
+    def errors(workload: InterruptedPayments, scenario: Scenario) -> FieldErrors:
+        yield from rules.simulated_group(workload.group, scenario)
+        for how in workload.interruptions or ("",):
+            yield from rules.one_of("interruptions", how, InterruptedPayments(group="").interruptions)
+        group = scenario.topology.peers[workload.group]
+        if group.count < 2 or not (group.channels and group.channels.each):
+            yield "group", f'"{workload.group}" needs two peers or more, with channels to the hub'
+        if not all(each is workload or isinstance(each, wl.SlowDisk) for each in scenario.workloads):
+            yield "run", "interrupted_payments counts messages; leave out all workloads but slow_disk"
+
+    @staticmethod
+    def milder(workload: InterruptedPayments) -> Iterator[InterruptedPayments]:
+        if half := len(workload.interruptions) // 2:
+            yield replace(workload, interruptions=workload.interruptions[:half])
+            yield replace(workload, interruptions=workload.interruptions[half:])
 
     async def run(self) -> None:
         await self._context.clock.until(self._spec.start_s)

@@ -1,6 +1,7 @@
 """The workload in which peers offer the hub invalid HTLCs, and check its failure codes against BOLT 4."""
 
 import hashlib
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -10,6 +11,8 @@ from lnsim.peers.worker.raw_htlc import RawHtlc, RawHtlcHop
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import RunContext, WorkloadRunner
 from lnsim.run.timing import ticks
+from lnsim.scenario import registry, rules
+from lnsim.scenario.model import FieldErrors, Scenario
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB, InvalidHtlcs
 from node.config.model import FeeConfig
@@ -33,11 +36,23 @@ FINAL_CODES = {"final_cltv": 18, "final_amount": 19}
 BUSY, UNAVAILABLE = 0x2002, (0x1007, 0x1014, 0x400A)
 
 
+@registry.workload
 class InvalidHtlcsRunner(WorkloadRunner[InvalidHtlcs]):
     """Runs one `invalid_htlcs` entry."""
 
     chance = "which rule"
     counters = ("invalid_htlcs.rejected", "invalid_htlcs.inconclusive")
+
+    @staticmethod
+    def errors(workload: InvalidHtlcs, scenario: Scenario) -> FieldErrors:
+        yield from rules.simulated_group(workload.group, scenario)
+        yield from rules.ways(workload.ways, InvalidHtlcs(group="").ways)
+
+    @staticmethod
+    def milder(workload: InvalidHtlcs) -> Iterator[InvalidHtlcs]:
+        if half := len(workload.ways) // 2:
+            yield replace(workload, ways=workload.ways[:half])
+            yield replace(workload, ways=workload.ways[half:])
 
     def __init__(self, context: RunContext, spec: InvalidHtlcs, number: int) -> None:
         super().__init__(context, spec, number)

@@ -1,14 +1,20 @@
 """Workloads of light peers (connections and gossip), which are run by commanding the swarms."""
 
 import contextlib
+import random
+from collections.abc import Iterator
 from typing import Any, assert_never
 
 import msgspec
+from msgspec.structs import replace
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import WorkloadRunner
 from lnsim.run.timing import repeat
+from lnsim.scenario import registry, rules
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.stage import RUDE
 
 MIN_SYNC_S = 30.0  # that a sync may take, however late in the run it begins
@@ -17,10 +23,44 @@ AtARate = wl.ConnectionChurn | wl.GossipStorm | wl.OnionFlood | wl.Rude
 Light = AtARate | wl.ReconnectStorm | wl.SyncStorm
 
 
+@registry.workload
 class LightPeerRunner(WorkloadRunner[Light]):
     """Runs one entry that is about connections and gossip."""
 
     chance = "who"
+    capability = Capability.PEERS
+
+    @staticmethod
+    def errors(workload: Light, scenario: Scenario) -> FieldErrors:
+        if isinstance(workload, wl.Rude):
+            yield from rules.ways(workload.ways, wl.Rude().ways)
+            return
+        is_for_any = isinstance(workload, wl.ReconnectStorm)  # connections of whole nodes can be cut as well
+        yield from rules.group(workload.group, scenario, light=None if is_for_any else True)
+        if isinstance(workload, wl.OnionFlood):
+            yield from rules.ways(workload.ways, wl.OnionFlood(group="").ways)
+        if isinstance(workload, wl.GossipStorm):
+            if scenario.topology.graph is None:
+                yield "group", "a storm needs topology.graph: its updates are of that graph's channels"
+            if workload.duplicate + workload.invalid > 1:
+                yield "invalid", "duplicate and invalid together are at most 1"
+
+    @classmethod
+    def may_end_sessions(cls, workload: Light, scenario: Scenario) -> bool:
+        return not (
+            isinstance(workload, wl.ReconnectStorm) and scenario.topology.peers[workload.group].channels
+        )
+
+    @staticmethod
+    def drawn(draw: random.Random, scenario: Scenario, for_s: float) -> Iterator[Light]:
+        if groups := list(scenario.topology.peers):
+            yield wl.ReconnectStorm(group=draw.choice(groups))
+
+    @staticmethod
+    def milder(workload: Light) -> Iterator[Light]:
+        if isinstance(workload, wl.OnionFlood) and (half := len(workload.ways) // 2):
+            yield replace(workload, ways=workload.ways[:half])
+            yield replace(workload, ways=workload.ways[half:])
 
     async def run(self) -> None:
         spec, clock = self._spec, self._context.clock

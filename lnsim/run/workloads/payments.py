@@ -6,14 +6,23 @@ import random
 from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Mapping
 
+from msgspec.structs import replace
+
 from lnsim.run.context import RunContext, WorkloadRunner
 from lnsim.run.payment_runner import BLINDED_OFFER, OFFER, PaymentRunner, PlannedPayment
 from lnsim.run.timing import RateRamp, at_intervals, ramped, ramped_arrivals
 from lnsim.run.workloads.capacities import capacities_msat, lognormal_msat
+from lnsim.scenario import registry, rules
+from lnsim.scenario import workloads as wl
 from lnsim.scenario.foreign import SAT, leaves, rounded_msat
-from lnsim.scenario.scopes import timed
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
+from lnsim.scenario.scopes import end_s, timed
 from lnsim.scenario.workloads import HUB, Payments
 
+AMOUNTS = ("log", "uniform", "lognormal")
+ARRIVALS = ("poisson", "fixed", "interval")
+PAIRS = ("uniform", "capacity")
 EVENING_SHARE = 0.5  # of payments that go from the richer to the poorer: balances swing, and never run out
 RETRY_S = 0.5  # for a user whose node is down
 
@@ -89,10 +98,53 @@ class PaymentGenerator:
         return 0 if name == HUB else self._balance[name]
 
 
+@registry.workload
 class PaymentsWorkloadRunner(WorkloadRunner[Payments]):
     """Runs one `payments` entry of a scenario."""
 
     chance = "who pays whom"
+    capability = Capability.CHAIN
+
+    @staticmethod
+    def errors(workload: Payments, scenario: Scenario) -> FieldErrors:
+        yield from rules.ends(workload, scenario)
+        if workload.stages:
+            yield from _stage_errors(workload, scenario)
+        elif (workload.rate_per_s is None) == (workload.users is None):
+            yield "rate_per_s", "either rate_per_s or users"
+        yield from rules.one_of("arrivals", workload.arrivals, ARRIVALS)
+        if workload.users is not None and workload.arrivals != "poisson":
+            yield (
+                "arrivals",
+                "users pay as soon as their last payment ends; use rate_per_s, or leave arrivals out",
+            )
+        if workload.amounts not in AMOUNTS:
+            yield "amounts", f"one of {', '.join(AMOUNTS)}"
+        yield from _distribution_errors(workload)
+        if workload.keysend + workload.multipart > 1:
+            yield "multipart", "keysend and multipart together are at most 1: MPP payments need invoices"
+        if workload.offers:
+            yield from _offer_errors(workload, scenario)
+        if workload.prepared and (workload.multipart or wl.HUB in (*workload.payers, *workload.payees)):
+            yield "prepared", f"for payments between peers in one part: without {wl.HUB} and multipart"
+        if workload.prepared:
+            yield from rules.simulated("prepared", (*workload.payers, *workload.payees), scenario)
+        for name in workload.payers if workload.multipart else ():
+            spec = scenario.topology.peers.get(name)
+            if spec is not None and spec.channels is not None and spec.channels.each < 2:
+                yield (
+                    "multipart",
+                    f"payers with two channels or more; topology.peers.{name}.channels.each is 1",
+                )
+
+    @staticmethod
+    def milder(workload: Payments) -> Iterator[Payments]:
+        if workload.rate_per_s is not None and workload.rate_per_s > 0.5:
+            yield replace(workload, rate_per_s=workload.rate_per_s / 2)
+        if workload.multipart:
+            yield replace(workload, multipart=0.0)
+        if workload.offers:
+            yield replace(workload, offers=0.0)
 
     def __init__(self, context: RunContext, spec: Payments, number: int) -> None:
         super().__init__(context, spec, number)
@@ -175,3 +227,33 @@ class PaymentsWorkloadRunner(WorkloadRunner[Payments]):
             self._offered += 1
             if (await self._cashier.make(self._plan.next())).status == "unknown":
                 await asyncio.sleep(RETRY_S)
+
+
+def _stage_errors(workload: wl.Payments, scenario: Scenario) -> FieldErrors:
+    if workload.users is not None:
+        yield "users", "stages set a rate; leave users out"
+    if workload.duration_s is not None or workload.ramp_s:
+        yield "stages", "stages set the duration and the ramp; leave duration_s and ramp_s out"
+    if (until_s := end_s(workload, scenario)) > scenario.duration_s:
+        yield "stages", f"they end at {until_s:g} s, and the scenario at {scenario.duration_s:g} s"
+
+
+def _distribution_errors(workload: wl.Payments) -> FieldErrors:
+    yield from rules.one_of("pairs", workload.pairs, PAIRS)
+    if workload.arrivals == "interval" and (workload.stages or workload.ramp_s):
+        yield "arrivals", "interval is for one constant rate; use fixed with stages or ramp_s"
+    for field in ("jitter", "wait_first"):
+        if getattr(workload, field) and workload.arrivals != "interval":
+            yield field, "needs arrivals: interval"
+    if workload.amounts == "lognormal" and workload.pairs != "capacity":
+        yield "amounts", "lognormal takes its spread from the nodes' capacities; add pairs: capacity"
+    if workload.amounts == "lognormal" and len(set(workload.amount_msat)) > 1:
+        yield "amount_msat", "lognormal takes one amount, its mean, such as 3800 sat"
+
+
+def _offer_errors(workload: wl.Payments, scenario: Scenario) -> FieldErrors:
+    if round(total := workload.keysend + workload.multipart + workload.offers, 9) > 1:
+        yield "offers", f"keysend, multipart and offers are {total:g} together, and at most 1; set keysend: 0"
+    if workload.prepared:
+        yield "offers", "prepared payments fetch no invoices; leave one of the two out"
+    yield from rules.ours("offers", (*workload.payers, *workload.payees), scenario)

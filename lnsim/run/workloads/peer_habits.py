@@ -10,6 +10,10 @@ from lnsim.process.waiting import wait_until
 from lnsim.run.checks.afterwards import pay
 from lnsim.run.checks.liveness import HABIT_PATIENCE_S, LIVENESS, unfinished
 from lnsim.run.context import WorkloadRunner
+from lnsim.scenario import registry, rules
+from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.stage import PeerNode, chain_of
 from lnsim.scenario.workloads import HUB, IN_USE, PeerHabit
 from node.schema.api import AsyncApi
@@ -21,12 +25,20 @@ DRAIN_TIMEOUT_S = 90.0
 REST_S = 3.0  # for a reconnection, and for the messages that it causes
 
 
+@registry.workload
 class PeerHabitRunner(WorkloadRunner[PeerHabit]):
     """Runs one `peer_habit` entry. It lasts until everything has finished or has an alarm, also beyond the scenario."""
 
     chance = "who has the habit"
     counters = ("habits.shown", "habits.not_shown")
     _stalls_blocks = False
+    capability = Capability.HOST_STATE
+
+    @staticmethod
+    def errors(workload: PeerHabit, scenario: Scenario) -> FieldErrors:
+        yield from rules.simulated_group(workload.group, scenario)
+        yield from rules.one_of("habit", workload.habit, wl.HABITS)
+        yield from rules.one_of("message", workload.message, wl.STALLS)
 
     async def run(self) -> None:
         context, spec = self._context, self._spec

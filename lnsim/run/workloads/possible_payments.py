@@ -8,7 +8,9 @@ from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
 from lnsim.run.checks import max_flow
 from lnsim.run.context import WorkloadRunner
+from lnsim.scenario import registry, rules
 from lnsim.scenario.metrics import COUNTS
+from lnsim.scenario.model import FieldErrors, Scenario
 from lnsim.scenario.workloads import PossiblePayments
 from node.schema.channels import ChannelInfo
 
@@ -19,11 +21,22 @@ QUIET_TIMEOUT_S = 120.0
 POLL_S = 0.5
 
 
+@registry.workload
 class PossiblePaymentsRunner(WorkloadRunner[PossiblePayments]):
     """Runs one `possible_payments` entry. It lasts until all have ended, also beyond the scenario."""
 
     chance = "who pays whom"
     counters = tuple(f"possible_payments.{figure}" for figure in COUNTS["possible_payments"])
+    ends_sessions = True
+
+    @staticmethod
+    def errors(workload: PossiblePayments, scenario: Scenario) -> FieldErrors:
+        yield from rules.ends(workload, scenario)
+        yield from rules.ours(
+            "run", tuple(name for name, spec in scenario.topology.peers.items() if spec.channels), scenario
+        )
+        if len(scenario.workloads) > 1:
+            yield "run", "possible_payments needs a quiet network; leave out the other workloads"
 
     async def run(self) -> None:
         context, spec = self._context, self._spec

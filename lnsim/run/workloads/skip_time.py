@@ -1,21 +1,36 @@
 """The workload that skips time in a simulation: clocks jump ahead, and that time's blocks are mined."""
 
 import asyncio
+from math import ceil
 
 from lnsim.process.waiting import wait_until
 from lnsim.run.context import RepeatingRunner
 from lnsim.run.host import host_of
+from lnsim.scenario import registry
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.stage import chain_of
 from lnsim.scenario.workloads import SkipTime
 from node.chain.sync_health import BLOCK_INTERVAL_S
 
+MAX_SKIPPED_DAYS = 730  # a world begins in 2023, and the chain takes no block from the real future
 TIMEOUT_S = 120.0
 POLL_S = 0.5
 REST_S = 1.0  # a payment is over for its payer before both ends of each channel are
 
 
+@registry.workload
 class SkipTimeRunner(RepeatingRunner[SkipTime]):
     """Runs one `skip_time` entry."""
+
+    capability = Capability.HOST_STATE
+    ends_sessions = True
+
+    @staticmethod
+    def errors(workload: SkipTime, scenario: Scenario) -> FieldErrors:
+        skips = ceil((scenario.duration_s - workload.start_s) / (workload.every_s or scenario.duration_s))
+        if (days := skips * workload.by_s / 86_400) > MAX_SKIPPED_DAYS:
+            yield "by_s", f"skips {days:,.0f} days in all; skip at most {MAX_SKIPPED_DAYS}"
 
     async def _act(self) -> None:
         context, by_s = self._context, self._spec.by_s

@@ -10,21 +10,32 @@ from lnsim.chain.model import COIN, in_coins
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import RepeatingRunner, WorkloadRunner
 from lnsim.run.host import HubHost, host_of
+from lnsim.scenario import registry, rules
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.metrics import COUNTS
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.network import wallet_kind
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import HUB
 from node.bitcoin.transaction import txid_of
 from node.schema.opening import ChannelRequest
 
+FUNDS = ("wallet", "every_utxo", "psbt")
 REPLACEMENT_FACTOR = 5  # times the feerate of what it replaces
 
 
+@registry.workload
 class DepositRunner(RepeatingRunner[wl.Deposit]):
     """Runs one `deposit` entry."""
 
     chance = "who pays"
     counters = tuple(f"deposits.{figure}" for figure in COUNTS["deposits"])
+    capability = Capability.HOST_STATE
+
+    @staticmethod
+    def errors(workload: wl.Deposit, scenario: Scenario) -> FieldErrors:
+        yield from rules.simulated_group(workload.group, scenario)
 
     async def _act(self) -> None:
         try:
@@ -55,11 +66,20 @@ class DepositRunner(RepeatingRunner[wl.Deposit]):
         self._recorder.count("deposits.confirmed")
 
 
+@registry.workload
 class ChannelOpenRunner(RepeatingRunner[wl.Open]):
     """Runs one `open` entry."""
 
     chance = "with whom"
     counters = tuple(f"fundings.{figure}" for figure in COUNTS["fundings"])
+    capability = Capability.HOST_STATE
+
+    @staticmethod
+    def errors(workload: wl.Open, scenario: Scenario) -> FieldErrors:
+        yield from rules.simulated_group(workload.group, scenario)
+        yield from rules.one_of("funds", workload.funds, FUNDS)
+        if workload.funds == "psbt" and workload.capacity_sat is None:
+            yield "capacity_sat", "an external wallet has to be told an amount; name one"
 
     async def _act(self) -> None:
         spec, peer = self._spec, self._draw.choice(self._context.whole(self._spec.group))
@@ -106,8 +126,16 @@ class ChannelOpenRunner(RepeatingRunner[wl.Open]):
                     await calls(hub).cancelpsbt(open_id=open_id)
 
 
+@registry.workload
 class WalletMigrationRunner(WorkloadRunner[wl.MigrateWallet]):
     """Runs one `migrate_wallet` entry."""
+
+    capability = Capability.HOST_STATE
+
+    @staticmethod
+    def errors(workload: wl.MigrateWallet, scenario: Scenario) -> FieldErrors:
+        if wallet_kind(scenario) != "bitcoind":
+            yield "run", "the hub has the built-in wallet already; set topology.cluster.wallet_kind: bitcoind"
 
     async def run(self) -> None:
         await self._context.clock.until(self._spec.start_s)

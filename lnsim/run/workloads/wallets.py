@@ -8,8 +8,11 @@ from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import RunContext, WorkloadRunner
 from lnsim.run.payment_runner import INVOICE_EXPIRY_S, PaymentRunner, PlannedPayment
 from lnsim.run.timing import ticks
+from lnsim.scenario import registry, rules
 from lnsim.scenario.metrics import COUNTS
+from lnsim.scenario.model import FieldErrors, Scenario
 from lnsim.scenario.network import buyers
+from lnsim.scenario.rules import Capability
 from lnsim.scenario.stage import PeerNode
 from lnsim.scenario.workloads import Wallets
 from node.schema.invoices import CreatedInvoice
@@ -18,11 +21,26 @@ from node.schema.lsp import JitInvoiceInfo
 CONNECT_S = 1.0  # after which a wallet that is back asks for payments
 
 
+@registry.workload
 class MobileWalletsRunner(WorkloadRunner[Wallets]):
     """Runs one `wallets` entry. All wallets are online again when it ends."""
 
     chance = "who is paid"
     counters = tuple(f"wallets.{figure}" for figure in COUNTS["wallets"])
+    capability = Capability.CHAIN
+
+    @staticmethod
+    def errors(workload: Wallets, scenario: Scenario) -> FieldErrors:
+        yield from rules.simulated_group(workload.group, scenario)
+        yield from rules.payers("payers", workload.payers, scenario)
+        channels = getattr(scenario.topology.peers.get(workload.group), "channels", None)
+        lsp = scenario.topology.cluster.backend.get("lsp")
+        if channels is not None and channels.each == 0 and not (isinstance(lsp, dict) and lsp.get("lsps2")):
+            yield "group", "wallets without a channel buy one; set topology.cluster.backend.lsp.lsps2: true"
+        if workload.group in workload.payers:
+            yield "payers", f"groups other than {workload.group}, whose wallets go offline"
+        if workload.amount_msat[0] > workload.amount_msat[1]:
+            yield "amount_msat", "the smaller amount first"
 
     def __init__(self, context: RunContext, spec: Wallets, number: int) -> None:
         super().__init__(context, spec, number)

@@ -7,8 +7,10 @@ from contextlib import suppress
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import RepeatingRunner
 from lnsim.run.host import StageWithHost
+from lnsim.scenario import registry, rules
 from lnsim.scenario.check import needs
 from lnsim.scenario.metrics import COUNTS
+from lnsim.scenario.model import FieldErrors, Scenario
 from lnsim.scenario.workloads import HUB, FeeMarket, Withdraw
 from node.schema.transactions import SentTransaction
 from node.schema.wallet import WalletBalance
@@ -17,11 +19,20 @@ RESERVE_KEPT = "withdrawals keep the anchor reserve"
 POLL_S = 1.0
 
 
+@registry.workload
 class WithdrawalRunner(RepeatingRunner[Withdraw]):
     """Runs one `withdraw` entry."""
 
     chance = "who is paid"
     counters = tuple(f"withdrawals.{figure}" for figure in COUNTS["withdrawals"])
+
+    @staticmethod
+    def errors(workload: Withdraw, scenario: Scenario) -> FieldErrors:
+        yield from rules.simulated_group(workload.group, scenario)
+        if workload.rbf_less_fee and workload.rbf_feerate_per_kw is None:
+            yield "rbf_less_fee", "there is no replacement; set rbf_feerate_per_kw"
+        if workload.amount_sat and not workload.subtract_fee:
+            yield "subtract_fee", "the fee always comes on top of amount_sat; leave one of the two out"
 
     async def _act(self) -> None:
         spec, hub = self._spec, self._context.node(HUB)

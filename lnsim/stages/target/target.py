@@ -16,6 +16,7 @@ from lnsim.scenario import workloads as wl
 from lnsim.scenario.expectation import parse
 from lnsim.scenario.model import DIRECT, OURS, HostsSpec, Scenario
 from lnsim.scenario.policies import ends
+from lnsim.scenario.rules import CAPABILITIES, TARGET, Capability, unmet
 from node.backend.store.identity import CHAIN_HASHES
 from node.config.addresses import split_address
 from node.crypto.keys import is_valid_point
@@ -31,25 +32,6 @@ CHAIN_HASH_SIZE = 32
 NETWORKS = ("regtest", "signet", "testnet", "testnet4")  # load and rude peers are for test networks
 OF_OUR_PROCESSES = re.compile(r"(f[1-9]\d*|forwards\.hub|frontend|backend|links|chain|tor|lntor|onion)\..+")
 HEIGHT = "chain.height"
-
-FAULTS = (
-    wl.Kill
-    | wl.Restart
-    | wl.Pause
-    | wl.RollingRestart
-    | wl.LinkFault
-    | wl.SlowDisk
-    | wl.HostFault
-    | wl.TorFault
-    | wl.BitcoindFault
-    | wl.DataLoss
-    | wl.PeerHabit
-    | wl.Growth
-    | wl.SkipTime
-    | wl.EdgeCases
-    | wl.PossiblePayments
-)
-ON_CHAIN = wl.ChannelChurn | wl.Mine | wl.Reorg | wl.FeeSpike | wl.BlockStall
 
 
 class TargetNode(Struct, frozen=True):
@@ -164,19 +146,13 @@ def _errors(scenario: Scenario, *, has_chain: bool) -> Iterator[tuple[str, str]]
 
 
 def _of_workload(workload: wl.Workload, path: str, *, has_chain: bool) -> Iterator[tuple[str, str]]:
-    run = workload.__struct_config__.tag
-    if isinstance(workload, FAULTS):
-        yield f"{path}.run", f"{run} is for processes that a run starts itself, not for a target"
-    if isinstance(workload, wl.FeeMarket):
-        yield f"{path}.run", f"{run} cannot be set on a target's chain; leave it out"
-    if isinstance(workload, wl.ByForce):
-        yield f"{path}.run", f"{run} is for a node that can be asked whether it has claimed what is its own"
-    if isinstance(
-        workload, wl.InvalidHtlcs | wl.Withdraw | wl.Deposit | wl.Open | wl.MigrateWallet | wl.Negotiated
-    ):
-        yield f"{path}.run", f"{run} needs the API of the node under test, and a target has none for us"
-    if not has_chain and isinstance(workload, ON_CHAIN | wl.Payments | wl.Script | wl.Hodl | wl.Wallets):
-        yield f"{path}.run", f"{run} needs a chain: name its RPC by --chain"
+    for need in unmet(workload, CAPABILITIES[TARGET]):
+        yield (
+            f"{path}.{need.field}",
+            f"{need.what} is for processes that a run starts itself, not for a target",
+        )
+    for need in () if has_chain else unmet(workload, CAPABILITIES[TARGET] - {Capability.CHAIN}):
+        yield f"{path}.{need.field}", f"{need.what} needs a chain: name its RPC by --chain"
     if isinstance(workload, wl.Payments | wl.Script | wl.Hodl | wl.Wallets) and wl.HUB in workload.payers:
         yield f"{path}.payers", f"{wl.HUB} is a target here, and lnsim cannot make it pay"
     if isinstance(workload, wl.Hodl) and wl.HUB in workload.payees:

@@ -18,6 +18,7 @@ from lnsim.run.workloads.fundings.runner import (
     FundingChange,
     FundingRunner,
 )
+from lnsim.scenario import registry
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.workloads import HUB
@@ -28,6 +29,7 @@ FEERATES_PER_KW = (500, 3_000)
 SPARE = 2  # times its amount: with less, other commands may have taken the funds
 
 
+@registry.workload
 class DualOpenRunner(FundingRunner[wl.DualOpen]):
     """Runs one `dual_open` entry."""
 

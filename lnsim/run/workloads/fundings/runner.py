@@ -9,6 +9,7 @@ from itertools import count
 from typing import TypeVar
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import wait_until
@@ -17,7 +18,10 @@ from lnsim.run.context import RepeatingRunner
 from lnsim.run.host import host_of
 from lnsim.run.workloads.force_closes import force_close
 from lnsim.run.workloads.fundings.interruptions import Interrupter, Interruption
+from lnsim.scenario import rules
 from lnsim.scenario import workloads as wl
+from lnsim.scenario.model import FieldErrors, Scenario
+from lnsim.scenario.rules import CLOSERS, Capability, Need
 from lnsim.scenario.stage import PeerNode, chain_of
 from lnsim.scenario.workloads import HUB
 from node.schema.channels import ChannelInfo
@@ -65,6 +69,55 @@ class FundingRunner(RepeatingRunner[F]):
     chance = "whose channel"
     prefix: str
     messages: tuple[str, ...]  # after which it may be interrupted
+    ends_sessions = True
+
+    @staticmethod
+    def field_needs(workload: F) -> Iterator[Need]:
+        if workload.confirms == "commitment":
+            yield Need(Capability.SIMULATION, "confirms", "commitment")
+        if "peer" in workload.interruptions:
+            yield Need(Capability.HOST_STATE, "interruptions", "peer")
+
+    @staticmethod
+    def errors(workload: F, scenario: Scenario) -> FieldErrors:
+        is_splice = isinstance(workload, wl.Splice)
+        yield from rules.simulated_group(workload.group, scenario)
+        yield from rules.one_of("by", workload.by, (*CLOSERS, "both") if is_splice else CLOSERS)
+        yield from rules.one_of("bump_by", workload.bump_by, ("initiator", "other", "any"))
+        yield from rules.one_of("confirms", workload.confirms, ("latest", "replaced", "commitment"))
+        yield from rules.one_of("close_when", workload.close_when, ("pending", "confirmed", "locked"))
+        if workload.close is not None:
+            yield from rules.one_of(
+                "close", workload.close, (wl.HUB, "peer", "breach") if is_splice else (wl.HUB, "peer")
+            )
+        elif workload.close_when != "locked":
+            yield "close_when", "nobody closes; set close, or leave close_when out"
+        if workload.confirms == "replaced" and not workload.bumps:
+            yield "confirms", "nothing is replaced; set bumps to 1 or more"
+        is_closed_early = (
+            is_splice and workload.close in (wl.HUB, "peer") and workload.close_when == "pending"
+        )
+        if workload.confirms == "commitment" and not is_closed_early:
+            yield "confirms", "commitment needs a splice with close: hub or peer, and close_when: pending"
+        for how in workload.interruptions:
+            yield from rules.one_of("interruptions", how, wl.INTERRUPTIONS)
+        for message in workload.after:
+            yield from rules.one_of("after", message, wl.SPLICE_MESSAGES if is_splice else wl.OPEN_MESSAGES)
+        if not workload.interruptions and (workload.after or workload.after_each_message):
+            yield "interruptions", f"name what happens after the message: {', '.join(wl.INTERRUPTIONS)}"
+        if workload.after and workload.after_each_message:
+            yield "after", "after_each_message takes every message; leave one of the two out"
+        if isinstance(workload, wl.Splice):
+            yield from rules.one_of("direction", workload.direction, ("in", "out", "any"))
+            if workload.amount_sat[0] > workload.amount_sat[1]:
+                yield "amount_sat", "the smaller amount first"
+
+    @staticmethod
+    def milder(workload: F) -> Iterator[F]:
+        if workload.interruptions:
+            yield replace(workload, interruptions=(), after=(), after_each_message=False)
+        if workload.bumps:
+            yield replace(workload, bumps=workload.bumps - 1)
 
     @abstractmethod
     async def _begin(self, change: FundingChange) -> bool:

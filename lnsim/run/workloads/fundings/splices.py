@@ -18,6 +18,7 @@ from lnsim.run.workloads.fundings.runner import (
     FundingChange,
     FundingRunner,
 )
+from lnsim.scenario import registry
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.metrics import COUNTS
 from lnsim.scenario.stage import chain_of
@@ -35,6 +36,7 @@ PAY_S = 2.0  # that a payment is waited for
 REMEMBER_S = 0.02
 
 
+@registry.workload
 class SpliceRunner(FundingRunner[wl.Splice]):
     """Runs one `splice` entry."""
 

@@ -3,9 +3,8 @@
 from collections.abc import Iterator, Mapping
 from typing import Any, TypeVar
 
-from lnsim.scenario import workloads as wl
-from lnsim.scenario.check import frontends
 from lnsim.scenario.model import Scenario
+from lnsim.scenario.rules import rules_of
 from lnsim.stages.world.checks.sizes import CONTAINERS, attributes_within, members, sizes
 from lnsim.stages.world.runtime import EPOCH_S
 from node.backend.backend import Backend
@@ -173,48 +172,7 @@ def _kept(process: Backend | Frontend) -> Iterator[tuple[str, object]]:
 
 # Sessions must survive: a peer that is only connected must not notice faults of the backend.
 
-# Workloads that disturb only the backend or other peers, and not the frontends.
-BEHIND = (
-    wl.Payments,
-    wl.Hodl,
-    wl.Wallets,
-    wl.ChannelChurn,
-    wl.ForceClose,
-    wl.Cheat,
-    wl.Withhold,
-    wl.Contest,
-    wl.StuckHtlcs,
-    wl.InvalidHtlcs,
-    wl.EdgeCases,
-    wl.InterruptedPayments,
-    wl.PeerOffline,
-    wl.PeerHabit,
-    wl.Withdraw,
-    wl.Deposit,
-    wl.Open,
-    wl.MigrateWallet,
-    wl.RpcErrors,
-    wl.BitcoindRestart,
-    wl.WalletFault,
-    wl.SlowDisk,
-    wl.DatabaseAway,
-    wl.ClockJump,
-    wl.Mine,
-    wl.Reorg,
-    wl.FeeSpike,
-    wl.FeeMarket,
-    wl.BlockStall,
-)
-
 
 def may_lose_sessions(scenario: Scenario) -> bool:
     """Whether a workload may end light peers' sessions, as frontend faults, link faults and storms do."""
-    return not all(_is_behind(workload, scenario) for workload in scenario.workloads)
-
-
-def _is_behind(workload: wl.Workload, scenario: Scenario) -> bool:
-    if isinstance(workload, wl.ReconnectStorm):
-        return scenario.topology.peers[workload.group].channels is not None
-    if isinstance(workload, wl.Kill | wl.Restart):
-        return workload.what not in (wl.ANY_FRONTEND, *frontends(scenario))
-    return isinstance(workload, BEHIND)
+    return any(rules_of(each).may_end_sessions(each, scenario) for each in scenario.workloads)

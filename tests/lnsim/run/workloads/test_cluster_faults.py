@@ -7,6 +7,7 @@ from world_scenarios import ORIGIN
 from lnsim.commands.run.show import QuietDisplay
 from lnsim.commands.world_run import run_world
 from lnsim.run.workloads.cluster_faults import RESUMES
+from lnsim.run.workloads.interrupted_payments import InterruptedPayments
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
@@ -63,7 +64,7 @@ def test_a_payment_waits_for_the_database(fault, standby):
 
 
 def test_a_backend_that_adopts_nothing_is_noticed():
-    interrupted = wl.InterruptedPayments(group="peers", interruptions=("reset",))
+    interrupted = InterruptedPayments(group="peers", interruptions=("reset",))
     result = run(interrupted, standby=False)
     assert result.complaints == []
     assert result.metrics["interrupted_payments.faults"] >= 10
