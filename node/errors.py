@@ -59,6 +59,10 @@ class ErrorCode(StrEnum):
     INVOICE_EXPIRED = "invoice_expired", "The invoice expired, and this node has not paid it."
     INVOICE_NOT_HELD = "invoice_not_held", "The invoice has no accepted HTLCs to settle."
     HOLD_EXPIRED = "hold_expired", "The accepted HTLCs are too close to their expiry to be settled."
+    NOT_ENFORCEABLE = (
+        "not_enforceable",
+        "The HTLCs could not be claimed on chain now. They stay held, and the message has the remedy.",
+    )
     INVOICE_SETTLED = "invoice_settled", "The invoice's preimage was released, so it cannot be cancelled."
     ALREADY_PAID = "already_paid", "A payment with this hash succeeded. This is not a failure."
     PAYMENT_IN_FLIGHT = "payment_in_flight", "A payment with this hash is in flight. This is not a failure."

@@ -157,8 +157,7 @@ class Backend(Node):
         if self.bitcoinds is not None:
             self.bitcoinds.on_switch = self.chain.broadcast_again
         spawn(self.recovery.begin(), "recovery")
-        if self.chain.stress.limit is not None:  # else the first HTLCs would meet an empty wallet
-            await self.chain.stress.refresh_limit()
+        await self.chain.stress.refresh_limit()  # else the first HTLCs would meet an empty wallet
         await self._open_ports()
         await self.settings.take_own_file()
         if self.store.has_reports:

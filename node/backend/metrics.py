@@ -15,6 +15,8 @@ from node.backend.backend import Backend
 from node.backend.health import readiness_problems
 from node.chain.failover import STANDINGS
 from node.chain.sync_health import CAUSES
+from node.channel.model import SAT
+from node.payment.exposure import Cause
 from node.runtime.diagnosis.alarm import Subject
 from node.runtime.metrics import certificate_expiry, counter, counters, gauge, gauges, histogram
 from node.waits.wait_table import WaitKind
@@ -44,6 +46,7 @@ def gather(node: Backend) -> Iterator[Metric]:
     yield from _bitcoinds(node)
     yield from _closes(node)
     yield from _stress(node)
+    yield from _exposure(node)
     yield from _graph(node)
     hosts = (*cause_alarms(node), *member_host_alarms(node))
     count = sum(alarm.subject in (Subject.DISK, Subject.CLOCK) for alarm in hosts)
@@ -250,8 +253,27 @@ def _stress(node: Backend) -> Iterator[Metric]:
     yield gauges(
         f"{name}_deposit_sat", "deposit that would prevent the avoidable part of that loss", (), rows
     )
-    refused = 0 if stress.limit is None else stress.limit.refused
-    yield counter(f"{name}_htlcs_refused", "HTLCs failed by stress.limit_htlcs", refused)
+    refused = stress.limit.refused
+    yield counter(
+        f"{name}_htlcs_refused", "HTLCs failed because the wallet could not pay for their claim", refused
+    )
+
+
+def _exposure(node: Backend) -> Iterator[Metric]:
+    limit, name, by = node.chain.htlc_limit, "lnnode_exposure", ("scope",)
+    peers_msat, rules = limit.of_peers_msat, limit.rules
+    rows: Rows = [(("node",), sum(peers_msat) // SAT), (("peer",), max(peers_msat, default=0) // SAT)]
+    yield gauges(
+        f"{name}_sat", "unenforceable HTLCs and recent losses: in all, and the most with one peer", by, rows
+    )
+    rows = [(("node",), rules.node_msat // SAT), (("peer",), rules.peer_msat // SAT)]
+    yield gauges(f"{name}_limit_sat", "limits on those", by, rows)
+    yield gauge(f"{name}_enforced", "1 if exposure.enforce is on", int(limit.is_enforced))
+    yield gauge(
+        f"{name}_wallet_needed_sat", "wallet funds that the HTLCs in flight count on", limit.needed_sat
+    )
+    rows = [((cause.name.lower(),), limit.refusals[cause]) for cause in Cause]
+    yield counters(f"{name}_refused", "HTLCs refused as unenforceable", ("cause",), rows)
 
 
 def _graph(node: Backend) -> Iterator[Metric]:

@@ -421,6 +421,7 @@ class Node:
         self.lsp.configure(config)
         self.towers.configure(config)
         self.chain.stress.configure(config.stress)
+        self.chain.htlc_limit.configure(config.exposure)
         self.recovery.backups.configure(config.channel_backup)
         self.announcer.configure(config, self.switchboard.session_of)
         if (wanted := dialling(config.tor)) != self.dialling:

@@ -20,8 +20,8 @@ from node.channel.effects import (
     StoreChannel,
 )
 from node.channel.failing import error, force_close, forget, mark_force_closed, rebroadcast_commitment
-from node.channel.feerates import ANCHOR_FEERATE_PER_KW
 from node.channel.fundings import fundings
+from node.channel.limits import max_write_off_msat
 from node.channel.model import (
     ENDED,
     OPENING,
@@ -333,12 +333,9 @@ def htlc_deadline_reason(ch: Channel, policy: ChannelAcceptanceLimits) -> str:
     due = [*_timed_out(ch), *_about_to_time_out(ch)]
     if not due:
         return ""
-    feerate_per_kw, count = views.next_feerate_per_kw(ch, local=True), ch.local_view.untrimmed_count
-    if not ch.is_opener:  # or the peer could raise this threshold with its feerate and its HTLCs
-        feerate_per_kw, count = min(feerate_per_kw, policy.close_feerate_per_kw), min(count, len(due))
-    if ch.form.is_zero_fee:  # whoever closes pays; a fee spike must not put larger HTLCs below the threshold
-        feerate_per_kw, count = min(policy.close_feerate_per_kw, ANCHOR_FEERATE_PER_KW), min(count, len(due))
-    cost_msat = views.cost_msat(ch, feerate_per_kw, count)
+    cost_msat = max_write_off_msat(ch, policy)
+    if not ch.form.is_zero_fee:
+        cost_msat = min(cost_msat, views.cost_msat(ch, views.next_feerate_per_kw(ch, local=True), 1))
     return due[0][1] if sum(amount_msat for amount_msat, _ in due) > cost_msat else ""
 
 

@@ -14,6 +14,9 @@ from node.channel.parameters import MIN_FEERATE_PER_KW, ChannelAcceptanceLimits
 
 # A peer's feerate may differ from our estimates by this factor: honest estimates differ, and move quickly.
 FEERATE_TOLERANCE = 10
+LOW_FEERATE_FACTOR = (
+    2  # ... but without anchors, no large HTLC rests on a feerate that is lower by more than this
+)
 # Always below the maximum, since the opener pays it. Feerates have reached 600 sat/vB within minutes (April
 # 2024).
 SPIKE_PER_KW = 250_000
@@ -94,6 +97,11 @@ def with_recent_feerates(
         usual_feerate_per_kw=max(USUAL_PER_KW, max(recent_per_kw) * USUAL_ROOM),
         close_feerate_per_kw=recent_per_kw[-1],
     )
+
+
+def low_feerate_per_kw(recent_per_kw: Sequence[int]) -> int:
+    """`low_feerate_per_kw`, from real estimates alone: our fallback says nothing about a peer's feerate."""
+    return min(recent_per_kw, default=0) // LOW_FEERATE_FACTOR
 
 
 def is_reasonable(feerate_per_kw: int, policy: ChannelAcceptanceLimits, *, form: CommitmentFormat) -> bool:

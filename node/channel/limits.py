@@ -1,7 +1,7 @@
 """Checks HTLCs and fee updates against the limits of BOLT 2, in both directions."""
 
 from node.channel import deadlines, fundings, views
-from node.channel.feerates import MAX_FEE_EXPOSURE_SAT, is_fee_excessive, is_reasonable
+from node.channel.feerates import ANCHOR_FEERATE_PER_KW, MAX_FEE_EXPOSURE_SAT, is_fee_excessive, is_reasonable
 from node.channel.model import SAT, Channel, CommitmentTotals, Htlc, UpdateState
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.errors import PeerFault, Refused
@@ -262,6 +262,24 @@ def is_feerate_too_low(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
     )
 
 
+def is_far_below_estimate(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
+    """Whether a commitment without anchors, signed or pending, would not confirm even if fees stay as they are."""
+    return not ch.form.needs_fee_input and min(ch.feerates.values(), default=0) < policy.low_feerate_per_kw
+
+
+def max_write_off_msat(ch: Channel, policy: ChannelAcceptanceLimits) -> int:
+    """The most that we give up in overdue HTLCs rather than force close: the cost of a commitment with one HTLC.
+
+    Neither the peer's feerate nor the number of HTLCs may raise it.
+    """
+    feerate_per_kw = policy.close_feerate_per_kw
+    if ch.form.is_zero_fee:  # whoever closes pays; a fee spike must not put larger HTLCs below the threshold
+        feerate_per_kw = min(feerate_per_kw, ANCHOR_FEERATE_PER_KW)
+    elif ch.is_opener:
+        feerate_per_kw = max(ch.feerates.values(), default=feerate_per_kw)
+    return min(views.cost_msat(ch, feerate_per_kw, 1), policy.max_dust_exposure_msat)
+
+
 def exceeds_dust(
     ch: Channel, htlc: Htlc, local_view: CommitmentTotals, policy: ChannelAcceptanceLimits
 ) -> bool:
@@ -312,6 +330,9 @@ def feerate_rejection_reason(ch: Channel, feerate_per_kw: int, policy: ChannelAc
     is_better = rising and feerate_per_kw <= policy.max_feerate_per_kw
     if not is_better and not is_reasonable(feerate_per_kw, policy, form=ch.form):  # bolt2.update_fee.rate
         return f"fee rate {feerate_per_kw} is unreasonable"
+    is_lowered = feerate_per_kw < min(policy.low_feerate_per_kw, views.next_feerate_per_kw(ch, local=True))
+    if is_lowered and not ch.form.needs_fee_input and _has_untrimmed_htlcs(ch):
+        return f"fee rate {feerate_per_kw} is too low for the HTLCs in flight"
     if not rising:
         return ""
     local_view = views.recounted(ch, feerate_per_kw, local=True)
@@ -325,6 +346,12 @@ def feerate_rejection_reason(ch: Channel, feerate_per_kw: int, policy: ChannelAc
     ):
         return f"fee rate {feerate_per_kw} turns too much into dust"
     return ""
+
+
+def _has_untrimmed_htlcs(ch: Channel) -> bool:
+    """In any state: the peer decides when a removal is complete."""
+    least_msat = views.dust(ch, local=True).offered_msat
+    return any(htlc.amount_msat >= least_msat for htlc in (*ch.offered.values(), *ch.received.values()))
 
 
 def _dust_grows_beyond(

@@ -133,10 +133,13 @@ class ChannelAcceptanceLimits(Struct, frozen=True, kw_only=True):
     max_htlc_minimum_msat: int = 100_000_000
     min_htlc_value_in_flight_msat: int = 1_000_000
     min_accepted_htlcs: int = 1
-    # these three and close_feerate_per_kw follow the chain (`node.channel.feerates`)
+    # these four and close_feerate_per_kw follow the chain (`node.channel.feerates`)
     min_feerate_per_kw: int = MIN_FEERATE_PER_KW
     max_feerate_per_kw: int = 100_000
     usual_feerate_per_kw: int = 10_000  # what a peer may always ask for, however small the channel
+    low_feerate_per_kw: int = (
+        MIN_FEERATE_PER_KW  # no honest estimate for a commitment without anchors is lower
+    )
     # the largest share of a channel that a close may pay in fees; a peer may exceed it at the usual feerate
     max_fee_ppm: int = 200_000
     max_dust_exposure_msat: int = 50_000_000

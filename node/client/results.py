@@ -168,6 +168,8 @@ class _LaterChannelFields(Struct, frozen=True, kw_only=True):
     splices: list[PendingSplice] = []
     contributed_sat: int | None = None
     funding_candidates: list[str] = []
+    exposure_msat: int = 0
+    peer_exposure_msat: int = 0
 
 
 class Channel(_LaterChannelFields, frozen=True):

@@ -311,7 +311,7 @@ def _start(
             if frontend not in stale:
                 join.serve(frontend, stack, options.wait_s)
         announced = api.getinfo()["addresses"]
-        min_channel_sat = api.getconfig()["values"].get("admission.min_channel_sat")
+        values = api.getconfig()["values"]
         if rescan_from is not None:
             api.rescan(from_height=rescan_from)
             say(f"rescanning from block {rescan_from}; `lnnode wallet` shows the progress")
@@ -331,7 +331,9 @@ def _start(
         say(
             "It announces no address; for inbound peers, run `lnnode config set announce_addresses HOST:PORT`."
         )
-    if min_channel_sat:  # a running backend of an earlier release has none
+    if values.get("exposure.enforce"):
+        say("Large payments need on-chain funds, or a trusted peer (docs/operate/exposure.md).")
+    if min_channel_sat := values.get("admission.min_channel_sat"):  # an earlier release has none
         say(f"Peers may open channels from {min_channel_sat:,} sat; see `lnnode config get admission`.")
     tell_how_to_start([service, *frontends])
     say(f"\nTo add a frontend, run this on its host within an hour:\n  {line}")

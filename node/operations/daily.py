@@ -219,14 +219,14 @@ def disconnect(node: CommandClient, peer: Annotated[str, typer.Argument(help="Th
 
 
 def channels(node: CommandClient, as_json: AsJson = False) -> None:
-    """List channels with their outbound and inbound liquidity."""
+    """List channels with their outbound and inbound liquidity, and the HTLC value that cannot be enforced."""
     seen = node.channels()
     if as_json:
         print_json(seen)
         return
     aliases = Aliases(node, (channel["node_id"] for channel in seen))
     print_table(
-        ("channel", "peer", "state", "capacity", "can send", "can receive"),
+        ("channel", "peer", "state", "capacity", "can send", "can receive", "exposure"),
         (
             (
                 channel_name(each),
@@ -235,6 +235,7 @@ def channels(node: CommandClient, as_json: AsJson = False) -> None:
                 f"{each['capacity_sat']:,}",
                 format_sat(each["spendable_msat"]),
                 format_sat(each["receivable_msat"]),
+                format_sat(each.get("exposure_msat", 0)),  # 0.5.0 has none
             )
             for each in seen
         ),

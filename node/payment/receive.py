@@ -135,6 +135,7 @@ class SettleHoldInvoice(Struct, frozen=True):
 
     preimage: bytes
     height: int
+    is_owed: bool = False  # we have already given what it pays for
 
 
 class CancelInvoice(Struct, frozen=True):

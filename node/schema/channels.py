@@ -30,6 +30,8 @@ class ChannelInfo(TypedDict):
     """A channel. `usable` says whether it can carry a payment now; `offered` and `received` count pending HTLCs.
 
     `contributed_sat` is our part of a dual-funded open, and `funding_candidates` are its other RBF attempts.
+    `exposure_msat` is what the node could not enforce of its HTLCs. `peer_exposure_msat` adds the peer's other channels
+    and recent losses.
     """
 
     channel_id: str
@@ -66,6 +68,8 @@ class ChannelInfo(TypedDict):
     splices: list[PendingSplice]
     contributed_sat: int | None
     funding_candidates: list[str]
+    exposure_msat: int
+    peer_exposure_msat: int
 
 
 class ChannelLimits(TypedDict):

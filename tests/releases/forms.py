@@ -11,6 +11,7 @@ from msgspec.structs import fields
 from node.accounting.observation import Run
 from node.accounting.outages import PeerHistory
 from node.backend.books.allowance import DailySpend
+from node.backend.chain.stress.losses import HtlcLoss
 from node.backend.chain.wallet.bump_inputs import BumpInput
 from node.backend.chain.wallet.fundings import UtxoLockRecord
 from node.backend.chain.wallet.health import LastWalletAddress
@@ -53,6 +54,7 @@ STORED = {
     "peer_uptime": PeerHistory,
     "channel_uptime": ChannelSpan,
     "meta": UtxoLockRecord,
+    "meta htlc_losses": list[HtlcLoss],
     "meta wallet_address": LastWalletAddress,
     "meta backup_sequence": SealedSequences,
     "meta leases": UtxoLease,

@@ -5,6 +5,7 @@ from itertools import islice
 
 from node.backend.api.bitcoinds import bitcoind_alarms
 from node.backend.api.cause_alarms import ChainUnreachable, cause_alarms
+from node.backend.api.exposure_alarms import exposure_alarms
 from node.backend.api.member_alarms import member_alarms
 from node.backend.api.network_alarms import network_alarms
 from node.backend.api.offer_alarms import offer_alarms
@@ -56,6 +57,7 @@ def raised_alarms(node: Node) -> Iterator[Alarm]:
     yield from bitcoind_alarms(node)
     yield from member_alarms(node)
     yield from wallet_alarms(node)
+    yield from exposure_alarms(node)
     yield from node.settings.alarms()
     yield from tower_alarms(node)
     yield from _stale(node)

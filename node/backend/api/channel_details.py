@@ -40,7 +40,7 @@ def channel_details(record: ChannelRecord, node: Node) -> ChannelDetails:
     uptime = node.uptime.lifetime_uptime(record)
     peer = node.graph.nodes.get(record.node_id)
     return {
-        **channel_info(record, node.channels),
+        **channel_info(record, node),
         "former_short_channel_ids": [
             format_scid(each) or "" for each in ch.splicing.former_short_channel_ids
         ],

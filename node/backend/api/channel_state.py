@@ -4,7 +4,8 @@ from collections.abc import Iterator
 
 from node.backend.api.formats import format_scid
 from node.backend.chain.wallet.fundings import outpoint_text
-from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.channels.channels import ChannelRecord
+from node.backend.node import Node
 from node.bitcoin.transaction import txid_of
 from node.channel.balance import is_close_confirmed, owned_msat
 from node.channel.interactive.model import SharedTransaction
@@ -67,8 +68,8 @@ def _opening(ch: Channel) -> str:
     return "awaiting peer" if ch.phase is ChannelLifecycle.FUNDING_CONFIRMED else ""
 
 
-def channel_info(record: ChannelRecord, channels: ChannelRegistry) -> ChannelInfo:
-    ch = record.channel
+def channel_info(record: ChannelRecord, node: Node) -> ChannelInfo:
+    ch, limit = record.channel, node.chain.htlc_limit
     usable = ch.is_usable
     return {
         "channel_id": ch.channel_id.hex(),
@@ -91,7 +92,7 @@ def channel_info(record: ChannelRecord, channels: ChannelRegistry) -> ChannelInf
         "balance_msat": 0
         if ch.is_pending_inbound or ch.phase in ENDED or is_close_confirmed(ch)
         else owned_msat(ch),
-        "spendable_msat": spendable_msat(ch, channels.policy) if usable else 0,
+        "spendable_msat": spendable_msat(ch, node.channels.policy) if usable else 0,
         "receivable_msat": receivable_msat(ch) if usable else 0,
         "offered": len(ch.offered),
         "received": len(ch.received),
@@ -109,6 +110,8 @@ def channel_info(record: ChannelRecord, channels: ChannelRegistry) -> ChannelInf
         "funding_candidates": [
             outpoint_text(e.outpoint) for e in ch.splicing.inactive if not (ch.depth or ch.splicing.index)
         ],
+        "exposure_msat": limit.of_channel_msat(ch.channel_id),
+        "peer_exposure_msat": limit.of_peer_msat(record.node_id),
     }
 
 

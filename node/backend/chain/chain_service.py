@@ -26,6 +26,7 @@ from node.backend.chain.feebump.funding_cpfp import FundingCpfp
 from node.backend.chain.feebump.sweeper import Sweeper
 from node.backend.chain.public_channels import PUBLIC, PublicFundingWatcher
 from node.backend.chain.publisher import FUNDING, MUTUAL_CLOSE, SPLICE, TxPublisher
+from node.backend.chain.stress.htlc_limit import HtlcLimit
 from node.backend.chain.stress.stress import StressTester
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.contributions import Contributions
@@ -151,9 +152,7 @@ class ChainService:
         self._build_manual_spends()
         spending = self.reserve, self.spend_lock, self.fundings, self.publisher, self.manual
         self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, paired_htlc)
-        self.stress = StressTester(
-            runtime, config.stress, channels, client, wallets, self.reserve, self.fundings, paired_htlc
-        )
+        self._build_stress(paired_htlc)
         self.unused_addresses: dict[AddressType, str] = {}  # per type, the last one handed out as unused
         self.watches = ChannelWatches(journal, channels, watcher, self.sweeper.look)
         self._looking = False
@@ -172,6 +171,17 @@ class ChainService:
         )
         self.height = 0
         self._commitment_fees = CommitmentFeeUpdater(channels, client, config.channels.feerate_per_kw)
+
+    def _build_stress(self, paired_htlc: Callable[[HtlcKey], HtlcKey | None]) -> None:
+        channels, reserve, config = self._channels, self.reserve, self._config
+        self.htlc_limit = HtlcLimit(
+            self._journal, channels, reserve, self.health, paired_htlc, lambda: self.height, config.exposure
+        )
+        wallet = self._client, self._wallets, reserve, self.fundings
+        self.stress = StressTester(
+            self._runtime, config.stress, channels, *wallet, paired_htlc, self.htlc_limit, self.wallet
+        )
+        reserve.set_handlers(self.htlc_limit.reserved_sat, self.stress.refresh_limit)
 
     def _build_manual_spends(self) -> None:
         runtime, journal, channels = self._runtime, self._journal, self._channels
@@ -232,9 +242,6 @@ class ChainService:
         # a long gap between blocks may be chance: a payment to us then only needs a later expiry
         return None if problem is None or (is_final and problem.cause == STALLED) else problem.text
 
-    def can_claim(self, key: HtlcKey, outgoing: ChannelId | None = None) -> bool:
-        return self.stress.limit is None or self.stress.limit.admits(key, outgoing)
-
     @property
     def unconfirmed(self) -> int:
         """The number of our unconfirmed transactions."""
@@ -246,6 +253,7 @@ class ChainService:
         self.contributions.load(store)
         self.wallet.load(store)
         self.public.load(store)
+        self.htlc_limit.losses.load(store)
         self._trail = recent_blocks.load(store)
         self._former_height.load(store, self.height, self._trail.height if self._channels.by_id else None)
         self.health.lost_blocks = self._former_height.missing(self.height)
@@ -272,8 +280,7 @@ class ChainService:
         """After a restart: watch every channel's outputs again, from the last processed block."""
         self._watcher.resume(self._trail)
         self.public.drop_unused()
-        if self.stress.limit is not None:
-            self.stress.limit.resume()
+        self.htlc_limit.recount()
         self.watches.resume(self._trail.read_height)
 
     async def run(self) -> None:
@@ -498,6 +505,7 @@ class ChainService:
 
     def forget(self, record: ChannelRecord) -> None:
         self.watches.forget(record)
+        self.htlc_limit.closed(record)
         self.contributions.release(record)
         for outpoint in record.channel.funding_outpoints:
             self.publisher.forget(outpoint)

@@ -2,6 +2,8 @@
 
 from collections import deque
 
+from msgspec.structs import replace
+
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel import events as ev
@@ -24,6 +26,7 @@ class CommitmentFeeUpdater:
         self._client = client
         self._default_per_kw = default_per_kw
         self._recent_per_kw = deque([default_per_kw], maxlen=RECENT_FEERATES)
+        self._estimates_per_kw = deque[int](maxlen=RECENT_FEERATES)  # 0 where bitcoind gave none
         self.market = feerates.FeeEstimates(default_per_kw)
         self.has_estimates = False  # until then, the feerates and their bounds are defaults
         self.is_fallback = True  # bitcoind has given no estimate lately
@@ -45,7 +48,11 @@ class CommitmentFeeUpdater:
             max(estimate or self._default_per_kw, floor_per_kw, MIN_FEERATE_PER_KW), slow_per_kw, floor_per_kw
         )
         self._recent_per_kw.extend([self.market.normal_per_kw] * blocks)
-        self._channels.policy = feerates.with_recent_feerates(self._channels.policy, self._recent_per_kw)
+        self._estimates_per_kw.extend([estimate or 0] * blocks)
+        self._channels.policy = replace(
+            feerates.with_recent_feerates(self._channels.policy, self._recent_per_kw),
+            low_feerate_per_kw=feerates.low_feerate_per_kw(self._estimates_per_kw),
+        )
         self.has_estimates, self.is_fallback = True, estimate is None
 
     async def follow(self, blocks: int = 1) -> None:

@@ -144,8 +144,8 @@ class JitChannels:
                 return UnknownNextPeer()
         elif _total_msat(others) + decision.amount_msat > 2 * params.payment_msat:  # as a payee would, BOLT 4
             return UnknownNextPeer()
-        # `stress.limit_htlcs` would otherwise refuse it only once its channel has been paid for
-        if len(self) >= MAX_HELD or not self._chain.can_claim(held.htlc.key):
+        # the HTLC limit would otherwise refuse it only once its channel has been paid for
+        if len(self) >= MAX_HELD or not self._chain.htlc_limit.admits(held.htlc.key):
             return UNAVAILABLE
         return JitPart(held, decision, others[0].until_s if others else self._runtime.monotonic() + PARTS_S)
 
@@ -318,6 +318,12 @@ class JitChannels:
             or _total_msat(parts) - sum(shares) > limits.max_htlc_value_in_flight_msat
         ):
             return "the payment does not fit htlc_minimum_msat, max_accepted_htlcs or max_htlc_value_in_flight_msat"
+        limit = self._chain.htlc_limit
+        if limit.is_enforced and (
+            refusal := limit.expected_refusal(channel, _total_msat(parts), is_offered=True)
+        ):
+            limit.note_refusal(refusal)
+            return "the payment cannot be forwarded now"
         return ""
 
     def _with_paid_fee(self, order: ChannelOrder) -> ChannelOrder:

@@ -142,6 +142,7 @@ class OrderChannelOpener:
                 choices=replace(choices, alias=order.alias, memo=f"{order.protocol} order {order.order_id}"),
             )
         await chain.publisher.tried(record.channel.funded.funding.txid)
+        await chain.stress.refresh_limit()  # the forward may count on the funding's change
 
     async def grow(
         self, order: ChannelOrder, sat: int, rejection_reason: Callable[[], str], *, announce: bool

@@ -184,6 +184,8 @@ class PrepaidChannels:
         row = self._receiving.held().get(_order_params(order).payment_hash)
         if row is None or row.is_in_doubt or row.state.stranded_msat:
             return "the payment is gone"
+        if self._htlcs.limit.preimage_refusal(part.key for part in row.state.parts):
+            return "the payment cannot be accepted now"
         return "the payment is about to expire" if self._is_payment_late(order) else ""
 
     def _is_payment_late(self, order: ChannelOrder) -> bool:
@@ -192,7 +194,7 @@ class PrepaidChannels:
 
     async def _settle(self, order: ChannelOrder) -> None:
         try:
-            await self._receiving.settle(_order_params(order).preimage)
+            await self._receiving.settle(_order_params(order).preimage, is_owed=True)
         except Refused as error:
             if error.error_code not in GONE:
                 raise

@@ -21,7 +21,7 @@ from node.channel import effects as fx
 from node.channel.deadlines import LAST_CLAIM_BLOCKS, MAX_EXPIRY_BLOCKS
 from node.channel.model import ENDED
 from node.crypto.hashes import sha256
-from node.errors import AlreadyDone, DoesNotExist, Invalid
+from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, Refused
 from node.payment import relay
 from node.payment.htlc import FailHtlc, HtlcKey, SettleHtlc, fail_htlc
 from node.runtime import logs
@@ -124,7 +124,9 @@ class HtlcInterceptor:
             or htlc.cltv_expiry > self._htlcs.late_height + MAX_EXPIRY_BLOCKS
         ):
             return False
-        if htlc.key not in self._held and len(self._held) >= MAX_HELD:
+        # now, and not only when it is resumed or settled: the client may pay for what it is told
+        is_full = htlc.key not in self._held and len(self._held) >= MAX_HELD
+        if is_full or not self._htlcs.limit.admits(htlc.key):
             self._htlcs.fail(FailHtlc(htlc.key, relay.refuse(opened).reason))
             return True
         self._held[htlc.key] = held
@@ -209,7 +211,7 @@ class HtlcInterceptor:
         secret = self._pop(key).opened.shared_secret
         self._htlcs.fail(fail_htlc(key, secret, TemporaryChannelFailure(b"")))
 
-    async def settle(self, key: HtlcKey, preimage: bytes) -> None:
+    async def settle(self, key: HtlcKey, preimage: bytes, *, is_owed: bool = False) -> None:
         """Settle it with this preimage instead of forwarding it. Durable on return. Raises Refused."""
         async with self._settling:  # parts of one payment add up
             payment_hash = self._get(key).htlc.payment_hash
@@ -217,6 +219,10 @@ class HtlcInterceptor:
                 raise Invalid(f"preimage: does not match the HTLC's payment hash {payment_hash.hex()}")
             await self._journal.stored()
             known = await self._receiving.find(payment_hash)
+            if not is_owed and (reason := self._htlcs.limit.preimage_refusal([self._get(key).htlc.key])):
+                raise Refused(
+                    f"the forward stays held, because {reason}", error_code=ErrorCode.NOT_ENFORCEABLE
+                )
             held = self._pop(key)
             if self._htlcs.is_claimable(key):  # otherwise it is resolved on chain
                 self._receiving.keep_forward(known, held.htlc, preimage)

@@ -316,10 +316,13 @@ class PaymentReceiver:
             amount_msat, expiry_s, origin, self._htlcs.late_height, hidden=hidden, named=named
         )
 
-    async def settle(self, preimage: bytes) -> InvoiceRecord:
-        """Settle a hold invoice, durably. Repeating it changes nothing. Raises Refused."""
+    async def settle(self, preimage: bytes, *, is_owed: bool = False) -> InvoiceRecord:
+        """Settle a hold invoice, durably. Repeating it changes nothing. Raises Refused.
+
+        `is_owed`: we have already given what it pays for, so keeping the preimage would protect nothing.
+        """
         return await self._command(
-            sha256(preimage), receive.SettleHoldInvoice(preimage, self._htlcs.late_height)
+            sha256(preimage), receive.SettleHoldInvoice(preimage, self._htlcs.late_height, is_owed)
         )
 
     async def cancel(self, payment_hash: bytes) -> InvoiceRecord:
@@ -639,10 +642,23 @@ class PaymentReceiver:
     def _channels_of(self, row: InvoiceRecord) -> list[Channel | None]:
         return [self._htlcs.channel_of(part.key) for part in row.state.parts]
 
+    def _step(self, before: receive.IncomingPayment, event: receive.ReceiveEvent) -> receive.Step:
+        """Every preimage of ours is released here, and only if its HTLCs are still within the exposure limits."""
+        after, effects = receive.step(before, event)
+        if before.preimage is not None or after.preimage is None:
+            return after, effects
+        if isinstance(event, receive.SettleHoldInvoice) and event.is_owed:
+            return after, effects
+        if not (reason := self._htlcs.limit.preimage_refusal(part.key for part in after.parts)):
+            return after, effects
+        if isinstance(event, receive.PartArrived):  # the other parts time out
+            return before, (fail_htlc(event.htlc.key, event.shared_secret, TemporaryNodeFailure()),)
+        raise Refused(f"the invoice stays held, because {reason}", error_code=ErrorCode.NOT_ENFORCEABLE)
+
     def _advance(
         self, row: InvoiceRecord, event: receive.ReceiveEvent, arrived: InvoiceHtlcRecord | None = None
     ) -> InvoiceRecord:
-        state, effects = receive.step(row.state, event)
+        state, effects = self._step(row.state, event)
         if self._books.events.has_htlc_readers:
             self._tell_htlcs(row, event, effects, arrived)
         htlcs = invoice_htlcs.updated(row.htlcs, state, arrived, self._runtime.now())

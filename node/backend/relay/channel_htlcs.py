@@ -1,5 +1,6 @@
 """Offers and resolves single HTLCs in whichever channel has them, and looks them up."""
 
+from collections.abc import Iterable
 from typing import Protocol
 
 from node.backend.channels.channels import ChannelRegistry
@@ -13,9 +14,19 @@ from node.channel.model import (
     Htlc,
 )
 from node.payment.htlc import HtlcKey
-from node.wire.ids import ChannelId
+from node.wire.ids import ChannelId, NodeId
 
 INTERNAL = 0  # the command id for commands whose reply nobody awaits
+
+
+class ExposureLimit(Protocol):
+    """Limits the HTLCs that we could not enforce on chain. Its keys are those of received HTLCs."""
+
+    def admits(self, key: HtlcKey, outgoing: ChannelId | None = None, out_msat: int = 0) -> bool: ...
+    def preimage_refusal(self, keys: Iterable[HtlcKey]) -> str: ...
+    def release(self, key: HtlcKey) -> None: ...
+    def removed(self, key: HtlcKey) -> None: ...
+    def lost(self, node_id: NodeId, amount_msat: int) -> None: ...
 
 
 class ChainView(Protocol):
@@ -28,15 +39,15 @@ class ChainView(Protocol):
 
     def htlc_refusal(self, channel_id: ChannelId, *, is_final: bool = False) -> str | None: ...
 
-    def can_claim(self, key: HtlcKey, outgoing: ChannelId | None = None) -> bool:
-        """Whether `stress.limit_htlcs` allows this incoming HTLC, and its forward over `outgoing`."""
-        ...
+    @property
+    def htlc_limit(self) -> ExposureLimit: ...
 
 
 class ChannelHtlcs:
     def __init__(self, channels: ChannelRegistry, chain: ChainView) -> None:
         self._channels = channels
         self._chain = chain
+        self.limit = chain.htlc_limit
 
     def offer(self, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
         """Add an HTLC. Returns its key, or the reason why the channel refuses it."""
@@ -54,9 +65,12 @@ class ChannelHtlcs:
         raise AssertionError("a channel answers every Add")
 
     def forward(self, incoming: HtlcKey, channel_id: ChannelId, event: ev.Add) -> HtlcKey | str:
-        if not self._chain.can_claim(incoming, channel_id):
-            return "the wallet could not claim it at the stress feerate"
-        return self.offer(channel_id, event)
+        if not self.limit.admits(incoming, channel_id, event.amount_msat):
+            return "it could not be enforced on chain"
+        offered = self.offer(channel_id, event)
+        if isinstance(offered, str):
+            self.limit.release(incoming)
+        return offered
 
     def answer(
         self, key: HtlcKey, event: ev.Fulfill | ev.Fail | ev.FailMalformed | ev.SendWithheldFailure

@@ -176,6 +176,7 @@ class Forwarder:
     def end(self, upstream: HtlcKey, *, is_fulfilled: bool) -> None:
         """Delete the circuit of an incoming HTLC that is irrevocably removed."""
         downstream = None if is_fulfilled else self.circuits.downstream(upstream)
+        self._htlcs.limit.removed(upstream)
         self.circuits.end(upstream)
         if downstream is not None and (record := self._channels.closing.get(downstream.channel_id)):
             self._channels.apply_all([record], ev.HtlcFailedUpstream(downstream.htlc_id))
@@ -212,6 +213,7 @@ class Forwarder:
         htlc = record.channel.offered.get(effect.htlc_id)
         sat = 0 if htlc is None else htlc.amount_msat // SAT
         self._books.totals.add(lost_sat=sat)
+        self._htlcs.limit.lost(record.node_id, sat * SAT)
         log.error("money_lost", channel=record.channel.channel_id.hex(), htlc_id=effect.htlc_id, sat=sat)
 
     def close_for_late_fulfill(self, record: ChannelRecord, effect: fx.HtlcFulfilled) -> None:

@@ -129,6 +129,7 @@ class HtlcSwitch:
         self._answers = answers = HtlcResponder(htlcs, books.now, node_secret)
         self.settle, self.fail = answers.settle, answers.fail
         self.channel_of, self.is_claimable = htlcs.channel_of, htlcs.is_claimable
+        self.limit = htlcs.limit
         self._history = ForwardHistory(channels, books, lookup)
         self.forwards = Forwarder(channels, journal, books, htlcs, answers, self._history, circuits)
         self.circuits, self.paired_htlc = circuits, circuits.paired_htlc
@@ -300,7 +301,7 @@ class HtlcSwitch:
             case relay.ForwardDecision():
                 if not self.provider.diverts(record, effect, htlc, opened, decision):
                     self.forwards.begin(htlc, decision)
-            case relay.FinalHopDecision() if not (self._chain.can_claim(htlc.key) or self.payee.holds(htlc)):
+            case relay.FinalHopDecision() if not (self.payee.holds(htlc) or self.limit.admits(htlc.key)):
                 self.fail(FailHtlc(htlc.key, relay.refuse(opened).reason))
             case relay.FinalHopDecision():
                 self.payee.part_arrived(htlc, decision)

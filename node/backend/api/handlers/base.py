@@ -10,6 +10,7 @@ from node.backend.channels.channels import ChannelRecord
 from node.backend.node import Node
 from node.backend.store.tables import LAST, PageRange, RowReader
 from node.channel.limits import receivable_msat
+from node.crypto.hashes import sha256
 from node.errors import ErrorCode, Refused
 from node.gossip.raw import node_features
 from node.pathfinding.topology import needs_unknown
@@ -100,6 +101,13 @@ class Handlers:
             now_s=now_s,
             deadline_s=deadline_s,
         )
+
+    async def _is_owed(self, preimage: bytes) -> bool:
+        """Whether we have paid for a preimage that `exposure.enforce` might hold back, which would lose that payment."""
+        found = (
+            await self._node.sending.find(sha256(preimage)) if self._node.config.exposure.enforce else None
+        )
+        return found is not None and found[1].preimage == preimage
 
     async def _read(self, query: Callable[[RowReader], T]) -> T:
         """Run a query once all pending writes are stored."""

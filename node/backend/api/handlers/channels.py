@@ -25,7 +25,7 @@ class ChannelHandlers(Handlers):
         records = (
             list(channels.by_id.values()) if node_id is None else channels.of_peer(arguments.node_id(node_id))
         )
-        return [channel_info(record, channels) for record in records]
+        return [channel_info(record, self._node) for record in records]
 
     async def htlcs(self, *, payment_hash: str) -> PendingHtlcs:
         wanted = arguments.hex_bytes(payment_hash, "payment_hash").hex() if payment_hash else ""

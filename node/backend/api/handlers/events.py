@@ -68,7 +68,7 @@ def _fields(what: object, number: int, node: Node) -> Mapping[str, object]:
         case InvoiceRecord():
             return invoice_info(what)
         case ChannelRecord():
-            return channel_info(what, channels)
+            return channel_info(what, node)
         case ChannelOrder():
             return order_info(what, channels)
         case TrackedPeer():

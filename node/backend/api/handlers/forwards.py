@@ -231,7 +231,8 @@ class ForwardHandlers(Handlers):
                 f"amount_msat and out_channel: apply to the action resume only; leave them out with {action}"
             )
         if preimage is not None:
-            await intercepting.settle(key, arguments.hex_bytes(preimage, "preimage"))
+            secret = arguments.hex_bytes(preimage, "preimage")
+            await intercepting.settle(key, secret, is_owed=await self._is_owed(secret))
             return {}
         if action == "fail":
             intercepting.fail(key)

@@ -115,7 +115,9 @@ class InvoiceHandlers(Handlers):
         if hold and known is not None:
             made["preimage"] = known.hex()
         # the caller's hints may name a channel that an LSP has yet to open
-        if not route_hints and (warning := self._inbound_warning(hints, amount_msat or 1)):
+        inbound = "" if route_hints else self._inbound_warning(hints, amount_msat or 1)
+        exposure = self._node.chain.htlc_limit.invoice_warning(amount_msat or 1)
+        if warning := "; ".join(filter(None, (inbound, exposure))):
             made["warning"] = warning
         return made
 
@@ -156,7 +158,8 @@ class InvoiceHandlers(Handlers):
         return [None if preimage is None else preimage.hex() for preimage in found]
 
     async def settle(self, *, preimage: str) -> InvoiceInfo:
-        return invoice_info(await self._node.receiving.settle(arguments.hex_bytes(preimage, "preimage")))
+        secret = arguments.hex_bytes(preimage, "preimage")
+        return invoice_info(await self._node.receiving.settle(secret, is_owed=await self._is_owed(secret)))
 
     async def cancel(self, *, payment_hash: str) -> InvoiceInfo:
         return invoice_info(

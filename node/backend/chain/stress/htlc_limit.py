@@ -1,116 +1,369 @@
-"""`stress.limit_htlcs`: no more HTLCs in flight than the wallet could claim at the stress feerate.
+"""Keeps the running totals for `node.payment.exposure`, and asks it before each forward and each preimage.
 
-Each incoming HTLC is charged one HTLC transaction, since a forward needs either the success upstream or the timeout
-downstream. Each of its anchor channels is charged one CPFP. The node's own payments have no deadline, and are free.
+A decision touches only its own channels. `recount` derives all totals anew from the channels, so a restart, a block
+and a change of the wallet are one case. The node's own payments have no deadline, and are not counted.
 """
 
-from collections.abc import Callable
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 
-from node.backend.channels.channels import ChannelRegistry
-from node.bitcoin.fees import HTLC_OUTPUT_WEIGHT, commitment_fee_sat, commitment_weight
-from node.channel.model import SAT, Channel, FulfillResolution, Htlc
-from node.feebump.claim_fees import LAST_BUDGET_PERCENT, fee_sat
-from node.feebump.planner.model import CHILD_WEIGHT, HTLC_TX_WEIGHT, HTLC_WEIGHT, WALLET_WEIGHT
+from node.backend.chain.chain_health import ChainHealth
+from node.backend.chain.stress.losses import HtlcLoss, RecentLosses
+from node.backend.chain.wallet.reserve import AnchorReserve
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.store.journal import Journal
+from node.channel.limits import is_far_below_estimate
+from node.channel.model import SAT, Channel, FulfillResolution, Htlc, UpdateState
+from node.config.exposure import NODE_LIMIT_FACTOR, ExposureConfig
+from node.feebump.claim_fees import fee_sat
+from node.feebump.fee_inputs import P2WPKH_INPUT_WEIGHT
+from node.payment import exposure
+from node.payment.exposure import (
+    WALLET_MARGIN_PERCENT,
+    Cause,
+    ChannelAccount,
+    ChannelUsage,
+    Decision,
+    ExposureRules,
+    Leg,
+    PeerAccount,
+    Refusal,
+)
 from node.payment.htlc import HtlcKey
-from node.wire.ids import ChannelId
+from node.wire.ids import ChannelId, NodeId
 
-SPLIT_WEIGHT = 2 * WALLET_WEIGHT  # the planner splits its change, which costs outputs and later inputs
+REFUSAL_ALARM_BLOCKS = 144
+MAX_TRIED_CHANNELS = 20  # for an invoice's warning
+DEPOSIT_STEP_SAT = 10_000
 
 
-class StressHtlcLimit:
+class HtlcLimit:
     def __init__(
-        self, channels: ChannelRegistry, paired_htlc: Callable[[HtlcKey], HtlcKey | None], feerate_per_kw: int
+        self,
+        journal: Journal,
+        channels: ChannelRegistry,
+        reserve: AnchorReserve,
+        health: ChainHealth,
+        paired_htlc: Callable[[HtlcKey], HtlcKey | None],
+        height: Callable[[], int],
+        config: ExposureConfig,
     ) -> None:
         self._channels = channels
+        self._reserve = reserve
+        self._health = health
         self._paired_htlc = paired_htlc
-        self._feerate_per_kw = feerate_per_kw
+        self._height = height
+        self._config = config
+        self.losses = RecentLosses(journal)
+        self.stress_per_kw = 0  # with `stress.limit_htlcs`
+        self.rules = self.current_rules()
         self.wallet_sat = 0  # after the fees of its inputs; nothing until the wallet has answered
-        self.refused = 0
-        self._admitted: dict[HtlcKey, tuple[ChannelId, ...]] = {}  # by the incoming HTLC: its anchor channels
-        self._most_sat = 0  # an upper bound, recomputed only when it reaches the wallet's balance
+        self.needed_sat = 0  # of that, for the HTLCs in flight
+        self.refusals = Counter[Cause]()
+        self._last_refusal: tuple[Refusal, int, int] | None = None  # with the height and the wallet then
+        # No peer adds more than its own limit, so one large loss does not stop the others' payments.
+        self._node_msat = 0
+        self._peers: dict[NodeId, PeerAccount] = {}
+        self._accounts: dict[ChannelId, ChannelAccount] = {}
+        # by the first HTLC: the legs, whether they are funded, and the claim's fee
+        self._taken: dict[HtlcKey, tuple[Sequence[Leg], bool, int]] = {}
+        self._unpaired: dict[
+            ChannelId, list[HtlcKey]
+        ] = {}  # offered HTLCs that have outlived the received one
 
-    def resume(self) -> None:
-        """Count the HTLCs that were accepted before this start."""
-        for channel in (record.channel for record in self._channels.by_id.values()):
-            for htlc in channel.received.values():
-                key = HtlcKey(channel.channel_id, False, htlc.id)
-                outgoing = self._paired_htlc(key)
-                ids = self._anchor_channels(key, outgoing.channel_id if outgoing else None)
-                if ids and self._is_worth_claiming(htlc):
-                    self._admitted[key] = ids
-        self.recount()
+    def configure(self, config: ExposureConfig) -> None:
+        if config != self._config:
+            if not self.is_on:
+                self.wallet_sat = self._reserve.wallet_sat or 0  # until the next tick
+            self._config, self._last_refusal = config, None
+            self.recount()
 
-    def admits(self, key: HtlcKey, outgoing: ChannelId | None = None) -> bool:
-        """Whether this incoming HTLC may be kept, and forwarded by that channel. If so, it is counted."""
-        ids, htlc = self._anchor_channels(key, outgoing), self._received_htlc(key)
-        if not ids or htlc is None or self._admitted.get(key) == ids:
-            return True
-        is_large = self._is_worth_claiming(htlc)
-        # a small one only makes the commitments of the others heavier
-        more_sat = fee_sat(self._feerate_per_kw, len(ids) * HTLC_OUTPUT_WEIGHT + is_large * HTLC_TX_WEIGHT)
-        most_sat = more_sat + sum(self._cpfp_sat(each) for each in ids if is_large)
-        if self._most_sat + most_sat > self.wallet_sat:
-            self._admitted.pop(key, None)
-            charged = self.recount()
-            if not is_large and charged.isdisjoint(ids):
-                return True
-            most_sat = more_sat + sum(
-                self._cpfp_sat(each) for each in ids if is_large and each not in charged
-            )
-            if self._most_sat + most_sat > self.wallet_sat:
-                self.refused += 1
-                return False
-        self._most_sat += most_sat
-        if is_large:
-            self._admitted[key] = ids
-        return True
+    @property
+    def is_enforced(self) -> bool:
+        return bool(self._config.enforce)
 
-    def recount(self) -> set[ChannelId]:
-        """Recompute the charges, and return the channels that are charged."""
-        self._admitted = {key: ids for key, ids in self._admitted.items() if self._is_in_flight(key)}
-        charged = {each for ids in self._admitted.values() for each in ids}
-        claims_sat = fee_sat(self._feerate_per_kw, len(self._admitted) * HTLC_TX_WEIGHT)
-        self._most_sat = claims_sat + sum(map(self._cpfp_sat, charged))
-        return charged
+    def reserved_sat(self) -> int:
+        """What no withdrawal, funding or sold channel may take from the wallet."""
+        return self.needed_sat if self._config.enforce else 0
 
-    def _channel(self, channel_id: ChannelId | None) -> Channel | None:
-        record = None if channel_id is None else self._channels.by_id.get(channel_id)
-        return None if record is None else record.channel
+    @property
+    def is_on(self) -> bool:
+        """Whether decisions depend on the wallet."""
+        return bool(self._config.enforce or self.stress_per_kw)
 
-    def _received_htlc(self, key: HtlcKey) -> Htlc | None:
-        channel = self._channel(key.channel_id)
-        return None if channel is None else channel.received.get(key.htlc_id)
-
-    def _anchor_channels(self, key: HtlcKey, outgoing: ChannelId | None) -> tuple[ChannelId, ...]:
-        channels = map(self._channel, dict.fromkeys((key.channel_id, outgoing)))
-        return tuple(each.channel_id for each in channels if each is not None and each.form.needs_fee_input)
-
-    def _is_worth_claiming(self, htlc: Htlc) -> bool:
-        least_sat = fee_sat(self._feerate_per_kw, HTLC_WEIGHT)
-        return htlc.amount_msat // SAT * LAST_BUDGET_PERCENT > least_sat * 100
-
-    def _is_in_flight(self, key: HtlcKey) -> bool:
-        """Whether the HTLC may still need a claim.
-
-        A closed channel keeps HTLCs long after they are resolved.
-        """
-        htlc, channel = self._received_htlc(key), self._channel(key.channel_id)
-        if (
-            htlc is None
-            or channel is None
-            or (channel.is_force_close_confirmed and channel.height > htlc.cltv_expiry)
-        ):
-            return False
-        return htlc.resolution is None or isinstance(htlc.resolution, FulfillResolution)
-
-    def _cpfp_sat(self, channel_id: ChannelId) -> int:
-        ch = self._channel(channel_id)
-        if ch is None or ch.local_commit is None or ch.is_force_close_confirmed:
-            return 0
-        count = max(ch.local_view.untrimmed_count, ch.remote_view.untrimmed_count)
-        paid_sat = commitment_fee_sat(ch.form, ch.local_commit.feerate_per_kw, count)
-        return max(
-            0,
-            fee_sat(self._feerate_per_kw, commitment_weight(ch.form, count) + CHILD_WEIGHT + SPLIT_WEIGHT)
-            - paid_sat,
+    def current_rules(self) -> ExposureRules:
+        config, policy, stress_per_kw = self._config, self._channels.policy, self.stress_per_kw
+        peer_msat, estimate_per_kw = policy.max_dust_exposure_msat, policy.close_feerate_per_kw
+        is_stress_only = bool(stress_per_kw) and not config.enforce
+        wallet_per_kw = max(stress_per_kw, estimate_per_kw * WALLET_MARGIN_PERCENT // 100)
+        return ExposureRules(
+            peer_msat=peer_msat,
+            node_msat=NODE_LIMIT_FACTOR * peer_msat
+            if config.max_node_sat is None
+            else config.max_node_sat * SAT,
+            feerate_per_kw=stress_per_kw if is_stress_only else estimate_per_kw,
+            wallet_per_kw=stress_per_kw if is_stress_only else wallet_per_kw,
+            trusted_peers=frozenset(map(bytes.fromhex, config.trusted_peers)),
+            expects_padding=not is_stress_only,
+            requires_wallet=bool(stress_per_kw),
+            relays_zero_fee=not self._health.zero_fee_problem,
         )
+
+    # decisions
+
+    def admits(self, key: HtlcKey, outgoing: ChannelId | None = None, out_msat: int = 0) -> bool:
+        """Whether this received HTLC may be kept, or forwarded over that channel. If so, it is counted."""
+        return self._take(key, outgoing, out_msat, self.wallet_sat - self._reserve.promised_sat) is None
+
+    def preimage_refusal(self, keys: Iterable[HtlcKey]) -> str:
+        """Why the preimage of these HTLCs must not be released now, with the remedy; empty if it may."""
+        for key in keys if self._config.enforce else ():
+            if (refusal := self._take(key, None, 0, self._wallet_without_margin_sat)) is not None:
+                return "; ".join(self.explain(refusal))
+        return ""
+
+    def expected_refusal(self, ch: Channel, amount_msat: int, *, is_offered: bool = False) -> Refusal | None:
+        """What `exposure.enforce` would say to such an HTLC, also in a channel that is not funded yet."""
+        if ch.remote_node_id in self.rules.trusted_peers:
+            return None
+        account = self._accounts.get(ch.channel_id) if ch.local_commit else None
+        legs = [(account or self._new_account(ch), amount_msat, int(is_offered))]
+        free_sat = self.wallet_sat - self._reserve.promised_sat - self.needed_sat
+        return exposure.decide(legs, self._node_msat, free_sat, self.rules, is_limited=True).refusal
+
+    def _take(
+        self, key: HtlcKey, outgoing: ChannelId | None, out_msat: int, wallet_sat: int
+    ) -> Refusal | None:
+        by_id, is_limited = self._channels.by_id, bool(self._config.enforce)
+        record, onward = by_id.get(key.channel_id), None if outgoing is None else by_id.get(outgoing)
+        if record is None or (htlc := record.channel.received.get(key.htlc_id)) is None:
+            return None
+        if not is_limited:
+            policy = self._channels.policy
+            is_limited = is_far_below_estimate(record.channel, policy) or (
+                onward is not None and is_far_below_estimate(onward.channel, policy)
+            )
+            if not (is_limited or self.stress_per_kw):
+                return None  # the next recount reports it
+        if self._unpaired:
+            self._release_unpaired(key.channel_id)
+            self._release_unpaired(outgoing)
+        legs = self._legs(record.channel, htlc.amount_msat, is_offered=False)
+        if onward is not None:
+            legs += self._legs(onward.channel, out_msat, is_offered=True)
+        if (before := self._taken.get(key)) is not None:
+            self.release(key)
+        free_sat = wallet_sat - self.needed_sat
+        decision = exposure.decide(legs, self._node_msat, free_sat, self.rules, is_limited=is_limited)
+        if decision.refusal is None:
+            self._count(key, legs, decision)
+            return None
+        if before is not None:
+            self._count_held(key, before[0])
+        self.note_refusal(decision.refusal)
+        return decision.refusal
+
+    @property
+    def _wallet_without_margin_sat(self) -> int:
+        """For HTLCs that we hold already, it is enough that the wallet pays the estimate."""
+        return self.wallet_sat * self.rules.wallet_per_kw // self.rules.feerate_per_kw
+
+    # totals
+
+    def _legs(self, ch: Channel, amount_msat: int, *, is_offered: bool) -> tuple[Leg, ...]:
+        if (account := self._accounts.get(ch.channel_id)) is None:
+            if ch.remote_node_id in self.rules.trusted_peers:
+                return ()
+            account = self._accounts[ch.channel_id] = self._new_account(ch)
+        adds_output = is_offered or not self.rules.expects_padding
+        return ((account, amount_msat, adds_output and amount_msat >= account.costs.output_msat),)
+
+    def _new_account(self, ch: Channel) -> ChannelAccount:
+        costs = exposure.close_costs(ch, self.rules, self._channels.policy)
+        return ChannelAccount(self._peer(ch.remote_node_id), costs)
+
+    def _peer(self, node_id: NodeId) -> PeerAccount:
+        return self._peers.setdefault(node_id, PeerAccount(node_id))
+
+    def _count(self, key: HtlcKey, legs: Sequence[Leg], decision: Decision) -> None:
+        self._taken[key] = legs, decision.is_funded, decision.claim_sat
+        self.needed_sat += decision.claim_sat
+        for index, usage in enumerate(decision.usages):
+            self._set_usage(legs[index][0], usage)
+
+    def _count_held(self, key: HtlcKey, legs: Sequence[Leg]) -> None:
+        free_sat = self._wallet_without_margin_sat - self.needed_sat
+        if not self.rules.expects_padding:  # there, nothing new may use what they lack
+            free_sat = sys.maxsize
+        self._count(key, legs, exposure.decide(legs, 0, free_sat, self.rules, is_limited=False))
+
+    def release(self, key: HtlcKey) -> None:
+        """Stop counting a received HTLC, and its forward."""
+        if (taken := self._taken.pop(key, None)) is not None:
+            legs, is_funded, claim_sat = taken
+            self.needed_sat -= claim_sat
+            for account, amount_msat, outputs in legs:
+                usage = exposure.changed(
+                    account.usage, account.costs, -amount_msat, -outputs, is_funded=is_funded
+                )
+                self._set_usage(account, usage)
+
+    def _set_usage(self, account: ChannelAccount, usage: ChannelUsage) -> None:
+        before, account.usage = account.usage, usage
+        self.needed_sat += usage.wallet_sat - before.wallet_sat
+        if usage.exposure_msat != before.exposure_msat:
+            self._expose(account.peer, usage.exposure_msat - before.exposure_msat)
+
+    def _expose(self, peer: PeerAccount, more_msat: int) -> None:
+        before_msat, most_msat = peer.exposure_msat, self.rules.peer_msat
+        peer.exposure_msat += more_msat
+        self._node_msat += min(peer.exposure_msat, most_msat) - min(before_msat, most_msat)
+
+    def recount(self) -> None:
+        self.rules, height = self.current_rules(), self._height()
+        self._peers, self._accounts, self._taken, self._unpaired = {}, {}, {}, {}
+        self._node_msat = self.needed_sat = 0
+        channels = (record.channel for record in self._channels.by_id.values())
+        busy = (ch for ch in channels if ch.offered or ch.received)
+        held = [(key, legs) for ch in busy for key, legs in self._held(ch, height) if legs]
+        # all outputs first; then the wallet goes to the largest HTLCs, as the planner's does
+        for key, legs in held:
+            self._count(key, legs, exposure.decide(legs, 0, 0, self.rules, is_limited=False))
+        for key, legs in sorted(held, key=lambda each: -each[1][0][1]):
+            self.release(key)
+            self._count_held(key, legs)
+        if self._config.enforce:
+            for loss in self.losses.stored(height):
+                self._count_loss(loss.node_id, loss.amount_msat)
+            for record in self._channels.closing.values():
+                self._count_loss(record.node_id, self.losses.of_close_msat(record, height))
+
+    def _held(self, ch: Channel, height: int) -> Iterator[tuple[HtlcKey, Sequence[Leg]]]:
+        """The channel's received HTLCs with their forwards, and its offered ones whose payer is refunded."""
+        for htlc in ch.received.values():
+            key = HtlcKey(ch.channel_id, False, htlc.id)
+            legs = self._legs(ch, htlc.amount_msat, is_offered=False) if _is_owed(ch, htlc, height) else ()
+            yield key, legs + self._offered_legs(self._paired_htlc(key))
+        for htlc in ch.offered.values():
+            key = HtlcKey(ch.channel_id, True, htlc.id)
+            if not htlc.is_own_payment and self._paired_htlc(key) is None:
+                self._unpaired.setdefault(ch.channel_id, []).append(key)
+                yield key, self._offered_legs(key)
+
+    def _offered_legs(self, key: HtlcKey | None) -> tuple[Leg, ...]:
+        if key is None or (record := self._channels.by_id.get(key.channel_id)) is None:
+            return ()
+        ch, htlc = record.channel, record.channel.offered.get(key.htlc_id)
+        if htlc is None or htlc.id in ch.given_up:
+            return ()
+        if isinstance(htlc.resolution, FulfillResolution) and (
+            ch.is_force_close_confirmed or htlc.state >= UpdateState.REMOVE_SIGNED
+        ):
+            return ()
+        return self._legs(ch, htlc.amount_msat, is_offered=True)
+
+    def removed(self, key: HtlcKey) -> None:
+        """A received HTLC is gone. Its forward goes on counting for as long as the next peer keeps it in our commitment."""
+        if key in self._taken:
+            self.release(key)
+            if (onward := self._paired_htlc(key)) is not None and (legs := self._offered_legs(onward)):
+                self._count_held(onward, legs)
+                self._unpaired.setdefault(onward.channel_id, []).append(onward)
+
+    def _release_unpaired(self, channel_id: ChannelId | None) -> None:
+        for key in self._unpaired.pop(channel_id, ()) if channel_id else ():
+            if self._offered_legs(key):
+                self._unpaired.setdefault(key.channel_id, []).append(key)
+            else:
+                self.release(key)
+
+    # losses
+
+    def lost(self, node_id: NodeId, amount_msat: int) -> None:
+        if amount_msat and self._config.enforce:
+            self.losses.add(HtlcLoss(node_id, amount_msat, self._height()))
+            self._count_loss(node_id, amount_msat)
+
+    def closed(self, record: ChannelRecord) -> None:
+        if self._config.enforce:
+            self.lost(record.node_id, self.losses.of_close_msat(record, self._height()))
+        self.losses.forget(record)
+
+    def _count_loss(self, node_id: NodeId, amount_msat: int) -> None:
+        if node_id not in self.rules.trusted_peers:
+            self._expose(self._peer(node_id), amount_msat)
+
+    # reports
+
+    def of_channel_msat(self, channel_id: ChannelId) -> int:
+        account = self._accounts.get(channel_id)
+        return 0 if account is None else account.usage.exposure_msat
+
+    def of_peer_msat(self, node_id: NodeId) -> int:
+        peer = self._peers.get(node_id)
+        return 0 if peer is None else peer.exposure_msat
+
+    @property
+    def of_peers_msat(self) -> list[int]:
+        return [peer.exposure_msat for peer in self._peers.values()]
+
+    @property
+    def refused(self) -> int:
+        """For lack of fees in the wallet."""
+        return self.refusals[Cause.WALLET]
+
+    def note_refusal(self, refusal: Refusal) -> None:
+        self.refusals[refusal.cause] += 1
+        self._last_refusal = refusal, self._height(), self.wallet_sat
+
+    @property
+    def recent_refusal(self) -> Refusal | None:
+        """The last one, unless it is old, or its deposit has arrived."""
+        if self._last_refusal is None:
+            return None
+        refusal, height, wallet_sat = self._last_refusal
+        is_funded = refusal.cause is Cause.WALLET and self.wallet_sat >= wallet_sat + refusal.lacking_sat
+        return None if is_funded or self._height() >= height + REFUSAL_ALARM_BLOCKS else refusal
+
+    def invoice_warning(self, amount_msat: int) -> str:
+        """Empty if a channel would take a payment of this amount now."""
+        channels = (record.channel for record in self._channels.by_id.values() if record.channel.is_usable)
+        refusal = None
+        for ch in islice(channels, MAX_TRIED_CHANNELS if self._config.enforce else 0):
+            if (refusal := self.expected_refusal(ch, amount_msat)) is None:
+                break
+        return (
+            ""
+            if refusal is None
+            else f"its payment may be refused, because {'; '.join(self.explain(refusal))}"
+        )
+
+    def explain(self, refusal: Refusal) -> tuple[str, str]:
+        """The reason, and the remedy."""
+        peer, rules = refusal.node_id.hex(), self.rules
+        if refusal.cause is Cause.WALLET:
+            input_sat = fee_sat(rules.wallet_per_kw, P2WPKH_INPUT_WEIGHT)
+            sat = ((refusal.lacking_sat + input_sat) // DEPOSIT_STEP_SAT + 1) * DEPOSIT_STEP_SAT
+            remedy = f"send at least {sat:,} sat to `lnnode address` and let it confirm"
+        elif refusal.is_node_limit:
+            remedy = f"raise `exposure.max_node_sat` above {rules.node_msat // SAT:,}"
+        else:
+            remedy = f"raise `channels.max_dust_exposure_msat` above {rules.peer_msat:,}"
+        if refusal.cause is Cause.NO_ANCHORS:
+            remedy = f"replace the channel by one with anchors, {remedy}"
+        trusted = ", ".join((*self._config.trusted_peers, peer))
+        return (
+            f"an HTLC of {refusal.amount_msat // SAT:,} sat with {peer[:16]} cannot be enforced: {refusal.cause.value}",
+            f"{remedy}, or trust that peer with `lnnode config set exposure.trusted_peers '[{trusted}]'`",
+        )
+
+
+def _is_owed(ch: Channel, htlc: Htlc, height: int) -> bool:
+    """Whether a received HTLC may still need a claim. A closed channel keeps HTLCs long after they are resolved."""
+    if ch.is_force_close_confirmed and height > htlc.cltv_expiry:
+        return False
+    if htlc.resolution is None:
+        return htlc.state is UpdateState.COMMITTED
+    return isinstance(htlc.resolution, FulfillResolution)

@@ -2,7 +2,7 @@
 
 import asyncio
 import math
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -10,17 +10,18 @@ from msgspec import Struct
 
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.stress.closes import CloseModeler, PairedHtlcLookup, can_close
-from node.backend.chain.stress.htlc_limit import StressHtlcLimit
+from node.backend.chain.stress.htlc_limit import HtlcLimit
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fee_coins import FeeUtxoSource, MempoolCache
 from node.backend.chain.wallet.fundings import WalletFunder
+from node.backend.chain.wallet.health import WalletHealth
 from node.backend.chain.wallet.reserve import AnchorReserve, reserve_for_channels
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel.model import Channel
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.config.stress import StressConfig
 from node.errors import Refused
-from node.feebump.fee_inputs import net_sat
+from node.feebump.fee_inputs import MAX_INPUTS, MIN_SPLIT_SAT, CandidateUtxo, ancestor_deficit_sat, net_sat
 from node.feebump.forecast import ForceCloseForecast, ForecastWallet, Work, forecast
 from node.feebump.planner.model import PlannerUtxo
 from node.feebump.planner.pool import payable_sat
@@ -36,6 +37,9 @@ PAUSE_FACTOR = 100  # ... or so many times as long as the last took, up to:
 MAX_PAUSE_S = 600.0
 CHANNELS_PER_YIELD = 50
 KW_PER_VBYTE = 250
+CONFIRMING_PERCENT = (
+    90  # of the estimate: the change of our transaction that pays so much counts as confirmed
+)
 
 T = TypeVar("T")
 
@@ -83,6 +87,8 @@ class StressTester:
         reserve: AnchorReserve,
         fundings: WalletFunder,
         paired_htlc: PairedHtlcLookup,
+        limit: HtlcLimit,
+        wallet_health: WalletHealth,
     ) -> None:
         self._runtime = runtime
         self._channels = channels
@@ -93,14 +99,15 @@ class StressTester:
         self._paired_htlc = paired_htlc
         self._config = config
         self.feerate_per_kw = _per_kw(config)
-        self.limit = (
-            StressHtlcLimit(channels, paired_htlc, self.feerate_per_kw) if config.limit_htlcs else None
-        )
+        self._wallet_health = wallet_health
+        self.limit = limit
+        limit.stress_per_kw = self.feerate_per_kw if config.limit_htlcs else 0
         # of all channels at that feerate; None while the wallet does not answer
         self.last: StressTestResult | None = None
         self._one = asyncio.Lock()
         self.due_s = math.inf  # until `start`
-        self._limited_for: tuple[int, int | None] | None = None  # height and balance
+        self._limited_for: tuple[object, ...] = ()
+        self._listing = asyncio.Lock()  # or an older answer could overwrite a newer one
 
     def start(self) -> None:
         self.due_s = self._runtime.monotonic() + PAUSE_S
@@ -109,27 +116,34 @@ class StressTester:
         """Apply new settings while the node runs."""
         if config == self._config:
             return
-        self._config, self.feerate_per_kw, before = config, _per_kw(config), self.limit
-        self.last = self.limit = self._limited_for = None
-        if config.limit_htlcs:
-            self.limit = StressHtlcLimit(self._channels, self._paired_htlc, self.feerate_per_kw)
-            self.limit.refused = 0 if before is None else before.refused
-            self.limit.wallet_sat = self._reserve.wallet_sat or 0  # until the next sweep
-            self.limit.resume()
+        self._config, self.feerate_per_kw, self.last = config, _per_kw(config), None
+        if not self.limit.is_on:
+            self.limit.wallet_sat = self._reserve.wallet_sat or 0  # until the next tick
+        self.limit.stress_per_kw = self.feerate_per_kw if config.limit_htlcs else 0
+        self.limit.recount()
 
     def on_tick(self, height: int) -> None:
         if self._runtime.monotonic() >= self.due_s:
             self.due_s = float("inf")
             self._runtime.spawn(self._refresh(height), "stress")
-        if self.limit is not None and self._limited_for != (height, self._reserve.wallet_sat):
-            self._limited_for = height, self._reserve.wallet_sat
+        if self.limit.is_on and self._limited_for != self._limit_inputs() and not self._listing.locked():
             self._runtime.spawn(self.refresh_limit(), "htlc limit")
 
+    def _limit_inputs(self) -> tuple[object, ...]:
+        reserve, problem = self._reserve, self._wallet_health.problem
+        return self.limit.current_rules(), reserve.wallet_sat, len(reserve.contributed), problem
+
     async def refresh_limit(self) -> None:
+        if not self.limit.is_on:
+            return
+        self._limited_for = self._limit_inputs()
         try:
             await self._coins()
         except Refused as error:
             log.debug("not_seen", error=str(error))
+            if self._wallet_health.problem is not None:
+                self.limit.wallet_sat = 0
+            self.limit.recount()
 
     async def _refresh(self, height: int) -> None:
         began_s = self._runtime.monotonic()
@@ -188,7 +202,15 @@ class StressTester:
 
         Updates the HTLC limit. Raises Refused.
         """
-        wallets, mempool = FeeUtxoSource(self._client, self._wallets), MempoolCache(self._client)
+        async with self._listing:
+            mempool = MempoolCache(self._client)
+            utxos = await self._utxos(mempool)
+            self.limit.wallet_sat = await self._dependable_sat(utxos)
+            self.limit.recount()
+        return [mempool.coin(each) for each in utxos]
+
+    async def _utxos(self, mempool: MempoolCache) -> Collection[CandidateUtxo]:
+        wallets = FeeUtxoSource(self._client, self._wallets)
         in_use = sorted(self._fundings.claim_inputs)
         spenders = await self._client.mempool_spenders(in_use) if in_use else []
         spent = await wallets.inputs_of([o for o, by in zip(in_use, spenders, strict=True) if by], mempool)
@@ -196,11 +218,25 @@ class StressTester:
         if wallets.failure is not None:
             raise Refused(f"the wallet's UTXOs cannot be listed: {wallets.failure}")
         bumps = set(spenders)
-        utxos = {each.outpoint: each for each in (*listed, *spent) if each.outpoint[0] not in bumps}
-        if self.limit is not None:
-            self.limit.wallet_sat = sum(max(0, net_sat(each, self.feerate_per_kw)) for each in utxos.values())
-            self.limit.recount()
-        return [mempool.coin(each) for each in utxos.values()]
+        return {each.outpoint: each for each in (*listed, *spent) if each.outpoint[0] not in bumps}.values()
+
+    async def _dependable_sat(self, utxos: Collection[CandidateUtxo]) -> int:
+        """What the UTXOs can pay, without those that somebody else can still double-spend or pin."""
+        rules = self.limit.current_rules()
+        if self._wallet_health.problem is not None:
+            return 0
+        if self.limit.is_enforced and any(each.ancestor_weight for each in utxos):
+            own = {coin.outpoint for coin in await self._wallets.current.wallet_coins() if coin.is_trusted}
+            least_per_kw = rules.feerate_per_kw * CONFIRMING_PERCENT // 100
+            utxos = [
+                each
+                for each in utxos
+                if not each.ancestor_weight
+                or (each.outpoint in own and not ancestor_deficit_sat(each, least_per_kw))
+            ]
+        amounts_sat = sorted((max(0, net_sat(each, rules.wallet_per_kw)) for each in utxos), reverse=True)
+        # a fee bump takes only so many inputs
+        return sum(sat for n, sat in enumerate(amounts_sat) if n < MAX_INPUTS or sat >= MIN_SPLIT_SAT)
 
 
 def _per_kw(config: StressConfig) -> int:

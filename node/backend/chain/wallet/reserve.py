@@ -1,7 +1,7 @@
 """The anchor reserve: wallet funds kept to fee-bump commitments and HTLC transactions."""
 
 import asyncio
-from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import islice
 
@@ -37,6 +37,9 @@ def wanted_sat(channels: ChannelRegistry, more: int = 0) -> int:
 class AnchorReserve:
     """Computes and checks the reserve. If the wallet is spent from outside the node, an alarm reports it."""
 
+    _htlcs_sat: Callable[[], int]
+    _on_look: Callable[[], Awaitable[None]]
+
     def __init__(self, channels: ChannelRegistry, client: ChainClient, wallets: WalletSelector) -> None:
         self._client = client
         self._channels = channels
@@ -49,17 +52,20 @@ class AnchorReserve:
         self.promised_sat = 0  # to channels that are being opened: the wallet still has it
         self.contributed: Mapping[Outpoint, int] = {}  # inputs of interactive transactions
 
+    def set_handlers(self, htlcs_sat: Callable[[], int], on_look: Callable[[], Awaitable[None]]) -> None:
+        self._htlcs_sat, self._on_look = htlcs_sat, on_look
+
     @property
     def _wallet(self) -> OnChainWallet:
         return self._wallets.current
 
     def wanted_sat(self, more: int = 0) -> int:
-        """The anchor reserve for the current channels plus `more`."""
-        return wanted_sat(self._channels, more)
+        """The anchor reserve for the current channels plus `more`, or what their HTLCs count on if that is more."""
+        return max(wanted_sat(self._channels, more), self._htlcs_sat())
 
     def others_sat(self) -> int:
         """The anchor reserve with one anchor channel less."""
-        return self.wanted_sat(-1)
+        return wanted_sat(self._channels, -1)
 
     def wanted_utxos(self) -> int:
         return reserve_utxos(self.wanted_sat())
@@ -100,6 +106,7 @@ class AnchorReserve:
             self.unusable_sat = await self._unusable_sat(coins) if coins else 0
         except Refused as error:
             log.debug("not_seen", error=str(error))
+        await self._on_look()
 
     async def _unusable_sat(self, coins: Sequence[WalletCoin]) -> int:
         dust = await self._wallet.dust_coins(MIN_FEERATE_PER_KW)
