@@ -3,11 +3,8 @@
 VENV := .venv
 BIN := $(VENV)/bin
 IN_RANGE := import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))
-# The first Python that will do, or else one from uv: two dependencies have no wheel for 3.14. PYTHON=… chooses another.
-# It is looked for once, and only if a recipe needs it.
-PYTHON ?= $(eval PYTHON := $(shell for python in python3 python3.13 python3.12 python3.11; do \
-	$$python -c '$(IN_RANGE)' 2>/dev/null && echo $$python && exit; done; \
-	command -v uv >/dev/null && uv python install 3.13 >&2 && uv python find --no-project 3.13))$(PYTHON)
+# PYTHON=… chooses another. It is looked for once, and only if a recipe needs it.
+PYTHON ?= $(eval PYTHON := $(shell .ci/python))$(PYTHON)
 # `make demo ARGS='--for 20s'`
 ARGS ?=
 # `make test-all AFTER_TEST=yes` leaves out what `make test` has just run.
@@ -18,7 +15,7 @@ QUIET := export PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -qq"
 # The commands run from .venv, so tox's own virtualenvs need no pip.
 SIDE_BY_SIDE := VIRTUALENV_NO_SEED=1 $(BIN)/tox run-parallel --no-list-dependencies --parallel all --parallel-no-spinner -e
 
-.PHONY: venv demo check test test-all test-long test-repeat peers dist upgrade clean
+.PHONY: venv demo check test test-all test-long test-repeat peers dist upgrade wheels clean
 
 # Everything the project's commands need, in .venv; again when the wanted packages change.
 venv: $(VENV)/.done
@@ -36,7 +33,7 @@ $(VENV)/.demo: pyproject.toml constraints.txt | $(VENV)/pyvenv.cfg
 
 $(VENV)/pyvenv.cfg:
 	@$(or $(PYTHON),false) -c '$(IN_RANGE)' 2>/dev/null || { \
-		echo "make: needs Python 3.11, 3.12 or 3.13; install uv (pipx install uv, or brew install uv) and run this again," \
+		echo "make: needs Python 3.11, 3.12 or 3.13; install one, or uv, and run this again," \
 			"or name one: make $(MAKECMDGOALS) PYTHON=/path/to/python3.13" >&2; exit 1; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || $(MAKE) --no-print-directory python3-venv
 	@echo "making $(VENV)"
@@ -98,6 +95,15 @@ dist: | $(VENV)/pyvenv.cfg
 upgrade: venv
 	UV_CUSTOM_COMPILE_COMMAND='make upgrade' $(BIN)/uv pip compile --quiet --upgrade --universal --python-version 3.11 \
 		--all-extras --no-annotate --no-emit-index-url pyproject.toml --output-file constraints.txt
+	@$(MAKE) --no-print-directory wheels
+
+# Fails unless the pins install without a compiler on macOS 14 and Linux, on both architectures. stem is pure Python.
+wheels: venv
+	@for platform in x86_64-apple-darwin aarch64-apple-darwin x86_64-manylinux_2_28 aarch64-manylinux_2_28; do \
+		for python in 3.11 3.12 3.13; do echo "$$platform, Python $$python"; \
+		MACOSX_DEPLOYMENT_TARGET=14.0 $(BIN)/uv pip compile --quiet --python-platform $$platform --python-version $$python \
+			--only-binary :all: --no-binary stem --extra sim --extra postgres --extra tor --extra lnd --extra aws \
+			--constraint constraints.txt pyproject.toml >/dev/null || exit; done; done
 
 clean:
 	rm -rf $(VENV) .venv-* .peers .tox .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache

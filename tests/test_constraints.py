@@ -24,9 +24,14 @@ def pins(environment: dict[str, str]) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("python", ["3.11", "3.12", "3.13"])
-def test_every_package_has_one_version_that_the_project_takes(python: str) -> None:
-    pinned = pins({"python_version": python, "python_full_version": f"{python}.0"})
-    for requirement in wanted():
+@pytest.mark.parametrize(
+    ("system", "machine"), [("linux", "x86_64"), ("darwin", "x86_64"), ("darwin", "arm64")]
+)
+def test_every_package_has_one_version_that_the_project_takes(python: str, system: str, machine: str) -> None:
+    environment = {"python_version": python, "python_full_version": f"{python}.0"}
+    environment |= {"sys_platform": system, "platform_machine": machine}
+    pinned = pins(environment)
+    for requirement in (each for each in wanted() if not each.marker or each.marker.evaluate(environment)):
         name = requirement.name.lower().replace("_", "-")
         assert name in pinned, f"{name}: run `make upgrade`"
         assert requirement.specifier.contains(pinned[name], prereleases=True), f"{name}: run `make upgrade`"

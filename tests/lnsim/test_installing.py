@@ -119,19 +119,33 @@ def test_without_prctl_the_processes_still_end_with_a_killed_parent(tmp_path):
         psutil.wait_procs(left, timeout=0.2)
 
 
-@pytest.mark.parametrize("has_uv", [True, False])
-def test_make_gets_a_supported_python_from_uv_or_says_how(has_uv, tmp_path):
-    """Stand-ins for a machine with Python 3.14 alone: the real uv would download."""
-    programs = {"python3": "exit 1"}
-    if has_uv:
-        programs["uv"] = f'echo "$*" >>calls; [ "$2" = install ] || echo {sys.executable}'
+def make_without_a_supported_python(directory, programs, *options):
+    """With stand-ins for the programs in PATH: the real pip and uv would download."""
     for name, script in programs.items():
-        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
-        (tmp_path / name).chmod(0o755)
-    make = [shutil.which("make"), "-f", ROOT / "Makefile", *["-n"] * has_uv, ".venv/pyvenv.cfg"]
-    done = subprocess.run(make, cwd=tmp_path, env={"PATH": str(tmp_path)}, capture_output=True, check=False)
-    if has_uv:
-        assert f"{sys.executable} -m venv .venv" in done.stdout.decode()
-        assert (tmp_path / "calls").read_text().splitlines()[0] == "python install 3.13"
-    else:
-        assert b"install uv" in done.stderr.splitlines()[0]
+        (directory / name).write_text(f"#!/bin/sh\nPATH={os.defpath}\n{script}\n")
+        (directory / name).chmod(0o755)
+    (directory / ".ci").symlink_to(ROOT / ".ci")
+    make = [shutil.which("make"), "-f", ROOT / "Makefile", *options, ".venv/pyvenv.cfg"]
+    return subprocess.run(
+        make, cwd=directory, env={"PATH": str(directory)}, capture_output=True, text=True, check=False
+    )
+
+
+@pytest.mark.parametrize("uv", ["uv", "packaged-uv"])
+def test_make_gets_a_supported_python_from_uv_which_it_installs_if_need_be(uv, tmp_path):
+    programs = {
+        "python3": 'case "$2" in venv) install -D python3 .venv-uv/bin/python;; '
+        "pip) cp packaged-uv .venv-uv/bin/uv;; *) exit 1;; esac",
+        uv: f'if [ "$2" = install ]; then touch "$3"; else [ -e 3.13 ] && echo {sys.executable}; fi',
+    }
+    assert (
+        f"\n{sys.executable} -m venv .venv"
+        in make_without_a_supported_python(tmp_path, programs, "-n").stdout
+    )
+    assert (tmp_path / ".venv-uv").exists() == (uv != "uv")
+
+
+def test_make_says_what_to_do_if_it_gets_no_python(tmp_path):
+    done = make_without_a_supported_python(tmp_path, {"python3": "exit 1"})
+    assert done.returncode
+    assert "PYTHON=/path/to/python3.13" in done.stderr
