@@ -16,7 +16,7 @@ import subprocess
 import sys
 import threading
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from importlib import import_module
 from pathlib import Path
 from typing import Any, NoReturn, cast
@@ -42,8 +42,12 @@ class ForkServer:
     def pid(self) -> int:
         return self._server.pid
 
-    def fork(self, request: Mapping[str, Any]) -> tuple[socket.socket, socket.socket]:
-        """Our ends of the child's stdin and stdout, and of its status socket."""
+    @contextlib.contextmanager
+    def forking(self, request: Mapping[str, Any]) -> Iterator[tuple[socket.socket, socket.socket]]:
+        """Our ends of the child's stdin and stdout, and of its status socket.
+
+        Leave it only once the server has answered: macOS may discard a socket that is closed while it is being passed.
+        """
         if self._server.poll() is not None:
             self._control.close()
             self._start()
@@ -51,7 +55,17 @@ class ForkServer:
         with their_stdio, their_status:
             status.sendall(json.dumps(request).encode() + b"\n")
             socket.send_fds(self._control, [b"f"], [their_stdio.fileno(), their_status.fileno()])
-        return stdio, status
+            yield stdio, status
+
+    async def answer(self, status: asyncio.StreamReader, server_pid: int) -> int | None:
+        """The child's pid, or None if that server has ended. No end of file tells that while we hold both ends."""
+        while True:
+            has_ended = self.pid != server_pid or self._server.poll() is not None
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(POLL_S):
+                    return await _read_number(status)
+            if has_ended:
+                return None
 
     def close(self) -> None:
         self._control.close()
@@ -84,10 +98,12 @@ class ForkedChild(ChildProcess):
         self._request = {"main": main, "arguments": arguments, "log": str(self._log)}
 
     async def _spawn(self) -> asyncio.subprocess.Process:
-        stdio, status = self._server.fork(self._request)
-        streams = await asyncio.open_unix_connection(sock=stdio, limit=MAX_LINE_BYTES)
-        reports = await asyncio.open_unix_connection(sock=status)
-        if (pid := await _read_number(reports[0])) is None:
+        with self._server.forking(self._request) as (stdio, status):
+            server_pid = self._server.pid
+            streams = await asyncio.open_unix_connection(sock=stdio, limit=MAX_LINE_BYTES)
+            reports = await asyncio.open_unix_connection(sock=status)
+            pid = await self._server.answer(reports[0], server_pid)
+        if pid is None:
             for _, writer in (streams, reports):
                 writer.close()
             raise ProcessFailed(f"{self.name}: the fork server has ended; try again")

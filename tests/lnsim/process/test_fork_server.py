@@ -1,5 +1,9 @@
 """Children of a fork server behave as any other child process."""
 
+import asyncio
+import os
+import socket
+import stat
 from contextlib import closing
 
 import psutil
@@ -39,3 +43,16 @@ async def test_children_outlive_their_server_but_not_their_client(server, tmp_pa
         await two.start()
         assert (one.is_up, two.is_up) == (True, True)
     await until(lambda: not one.is_up and not two.is_up)
+
+
+async def test_passed_sockets_stay_open_until_the_server_answers_or_ends(server, tmp_path, monkeypatch):
+    passed, send_fds = [], socket.send_fds
+    monkeypatch.setattr(socket, "send_fds", lambda *given: (passed.extend(given[2]), send_fds(*given)))
+    with closing(server):
+        (process := psutil.Process(server.pid)).suspend()
+        starting = asyncio.create_task(ForkedChild("one", server, tmp_path, "forked_program:main", 0).start())
+        await until(lambda: passed)
+        assert all(stat.S_ISSOCK(os.fstat(each).st_mode) for each in passed)
+        process.kill()
+        with pytest.raises(ProcessFailed, match="the fork server has ended"):
+            await starting
