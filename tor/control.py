@@ -4,7 +4,9 @@ Not through stem.control.Controller: that one waits without a limit for a tor th
 arrives can lock both of its threads up for good.
 """
 
+import codecs
 import contextlib
+import os
 import queue
 import socket
 import threading
@@ -119,7 +121,7 @@ class ControlConnection:
     def get_conf(self, key: str) -> list[tuple[str, str]]:
         """Options and their values as GETCONF lists them, in order; what is at its default is left out."""
         pairs = (line.partition("=") for line in self.ask(f"GETCONF {key}"))
-        return [(name, value) for name, equals, value in pairs if equals]
+        return [(name, unquote(value)) for name, equals, value in pairs if equals]
 
     def set_conf(self, options: list[tuple[str, str | None]]) -> None:
         """Set options all at once; None puts one back to its default."""
@@ -159,10 +161,23 @@ def _lines(reply: Any) -> list[str]:
 
 
 def _assignment(name: str, value: str | None) -> str:
-    if value is None:
-        return name
-    quoted = value.replace("\\", "\\\\").replace('"', '\\"')
-    return f'{name}="{quoted}"'
+    return name if value is None else f"{name}={quote(value)}"
+
+
+def quote(value: str) -> str:
+    """An option's value as a C string, which SETCONF and torrc both read. stem 1.8 has no encoder."""
+    escaped = (
+        chr(byte) if 32 <= byte < 127 and byte not in b'"\\' else f"\\{byte:03o}"
+        for byte in os.fsencode(value)
+    )
+    return f'"{"".join(escaped)}"'
+
+
+def unquote(value: str) -> str:
+    """Tor quotes only the values that need it. A path need not be UTF-8."""
+    if not value.startswith('"'):
+        return value
+    return os.fsdecode(codecs.decode(value[1:-1], "unicode_escape").encode("latin-1"))
 
 
 def _authenticate(control: _ControlSocket, password: str, cookie_file: str) -> tuple[str, str]:
@@ -171,7 +186,10 @@ def _authenticate(control: _ControlSocket, password: str, cookie_file: str) -> t
     methods = {str(method).upper() for method in offered.auth_methods}
     cookie = cookie_file or offered.cookie_path
     if password and "PASSWORD" in methods:
-        stem.connection.authenticate_password(control, password)
+        # stem escapes only quotes, and sends Latin-1.
+        stem.connection.authenticate_password(
+            control, password.replace("\\", "\\\\").encode().decode("latin-1")
+        )
         used = "password"
     elif "NONE" in methods:
         stem.connection.authenticate_none(control)

@@ -2,6 +2,8 @@
 
 import os
 import re
+import stat
+from contextlib import suppress
 from pathlib import Path
 
 from tor import keyfile, service_options
@@ -89,6 +91,7 @@ def _apply_directory(
 ) -> str:
     directory = Path(service.directory)
     keyfile.check_directory(directory)
+    _prepare_directory(connection, directory)
     _place_files(directory, service)
     current = connection.get_conf("HiddenServiceOptions")
     refuse_duplicate(connection, service, current)
@@ -184,11 +187,42 @@ def remove_service(connection: ControlConnection, service: OnionServiceConfig) -
         connection.set_conf([*left] if left else [("HiddenServiceDir", None)])
 
 
+def _prepare_directory(connection: ControlConnection, directory: Path) -> None:
+    """Raises PermanentError. Tor refuses a directory that is not its own, but exits if it cannot create or fill one."""
+    _check_mounts(Path("/proc", connection.get_info("process/pid")), directory)
+    if not directory.exists():
+        _own_directory(directory)
+        if os.geteuid() == 0 == directory.stat().st_uid:
+            os.chown(directory, int(connection.get_info("process/uid")), -1)
+    own = directory.stat()
+    if own.st_mode & stat.S_IRWXU != stat.S_IRWXU:
+        raise PermanentError(f"{directory}: tor cannot write there; run `chmod 700 {directory}`")
+    for path in (
+        directory / name for name in (keyfile.SECRET_FILE, keyfile.PUBLIC_FILE, "authorized_clients")
+    ):
+        if path.exists() and (found := path.stat()).st_uid != own.st_uid:
+            readable = stat.S_IRGRP if found.st_gid == own.st_gid else stat.S_IROTH
+            if path.is_dir() or (own.st_uid and not found.st_mode & readable):
+                raise PermanentError(
+                    f"{path}: belongs to another user than its directory; give both to tor's user"
+                )
+
+
+def _check_mounts(process: Path, directory: Path) -> None:
+    """Systemd may hide a place from tor, or make it read-only. Not checked where /proc does not show us that."""
+    place = directory if directory.exists() else directory.parent
+    with suppress(OSError):
+        if not place.exists() or not (process / "exe").readlink().name.startswith("tor"):
+            return
+        seen = process / "root" / place.resolve().relative_to("/")
+        if not seen.exists() or not seen.samefile(place) or os.statvfs(seen).f_flag & os.ST_RDONLY:
+            raise PermanentError(
+                f"service.directory: {place} is hidden from tor, or read-only for it; use a place in its DataDirectory"
+            )
+
+
 def _place_files(directory: Path, service: OnionServiceConfig) -> None:
     """Write the authorized clients and the Onionbalance address into the service directory."""
-    if not service.authorized_clients and not service.onion_balance_master and not directory.exists():
-        return
-    _own_directory(directory)
     if service.onion_balance_master:
         _place(directory / "ob_config", f"MasterOnionAddress {service.onion_balance_master}\n")
     clients = directory / "authorized_clients"

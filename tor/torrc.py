@@ -5,7 +5,8 @@ import secrets
 from collections.abc import Iterator
 
 from tor import service_options
-from tor.config import Config, TargetConfig, password
+from tor.config import PLAIN_PATH, Config, TargetConfig, password
+from tor.control import quote
 
 S2K_COUNT = 96  # as tor itself writes it: 65536 bytes are hashed
 # The paths that Debian's AppArmor profile of tor already allows.
@@ -42,8 +43,8 @@ def _control(config: Config) -> Iterator[str]:
     else:
         yield "CookieAuthentication 1"
         yield "CookieAuthFileGroupReadable 1"
-        if config.control.cookie_file:
-            yield f"CookieAuthFile {config.control.cookie_file}"
+        if cookie := config.control.cookie_file:
+            yield f"CookieAuthFile {cookie if PLAIN_PATH.fullmatch(cookie) else quote(cookie)}"
 
 
 def _modes(config: Config) -> Iterator[str]:
