@@ -233,7 +233,13 @@ class Node:
         )
         self._configure_peers()
         self.bootstrap = PeerBootstrap(
-            runtime, self.node_id, self.switchboard, channels, self.handshakes, lambda: self.config
+            runtime,
+            self.node_id,
+            self.switchboard,
+            channels,
+            self.handshakes,
+            lambda: self.config,
+            self.graph,
         )
         self.awaiting_hello = LinksAwaitingHello()
         self.searches = RouteSearchQueue(runtime)

@@ -20,9 +20,9 @@ _DOMAIN = re.compile(r"([a-zA-Z0-9-]{1,63}\.)*[a-zA-Z][a-zA-Z0-9-]{0,62}\.?")
 class BootstrapConfig(ConfigSection, frozen=True):
     """Finding peers through DNS seeds (BOLT 10)."""
 
-    enabled: Annotated[bool, about("Ask DNS seeds for peers while the node has fewer than `min_peers`.")] = (
-        True
-    )
+    enabled: Annotated[
+        bool, about("Find peers in the graph and at DNS seeds while the node has fewer than `min_peers`.")
+    ] = True
     seeds: Annotated[
         tuple[str, ...],
         about(

@@ -1,7 +1,8 @@
-"""Queries a DNS seed for nodes (BOLT 10), directly or over TCP through a SOCKS proxy."""
+"""Queries a DNS seed for nodes (BOLT 10): through a resolver, at its own name server, or through a SOCKS proxy."""
 
 import asyncio
 from collections.abc import AsyncGenerator
+from contextlib import aclosing, closing
 from random import Random
 
 import bech32
@@ -14,7 +15,7 @@ import dns.resolver
 from dns.rdatatype import AAAA, SRV, A, RdataType
 from msgspec import Struct
 
-from node.config.addresses import join_address, split_address
+from node.config.addresses import join_address, kind_of, split_address
 from node.crypto.keys import is_valid_point
 from node.errors import Refused
 from node.runtime import socks
@@ -30,6 +31,7 @@ class SeedClient(Struct, frozen=True):
 
     server: str = ""
     proxy: socks.SocksProxy | None = None
+    nameserver: str = ""  # HOST:PORT to ask over TCP; `server` then only resolves that host
 
     async def nodes(self, seed: str, rng: Random) -> AsyncGenerator[tuple[NodeId, str], None]:
         """Nodes in random order, once for each address, which is looked up when it is needed. Raises Refused."""
@@ -42,10 +44,10 @@ class SeedClient(Struct, frozen=True):
             if (node_id := _node_id(target.target)) is None or not target.port:
                 continue
             for kind in (A, AAAA):
-                for host in await self._hosts(target.target, kind, reply):
+                for host in await self.hosts(target.target, kind, reply):
                     yield node_id, join_address(host, target.port)
 
-    async def _hosts(self, name: dns.name.Name, kind: RdataType, reply: dns.message.Message) -> list[str]:
+    async def hosts(self, name: dns.name.Name, kind: RdataType, reply: dns.message.Message) -> list[str]:
         sets = [records for records in reply.additional if records.name == name]
         if not sets:  # seeds may leave the addresses out, and resolvers drop them
             try:
@@ -63,6 +65,8 @@ class SeedClient(Struct, frozen=True):
             if self.proxy is not None:
                 async with asyncio.timeout(PROXY_TIMEOUT_S):
                     return await self._through(self.proxy, dns.message.make_query(absolute, kind))
+            if self.nameserver:
+                return await self._at_nameserver(dns.message.make_query(absolute, kind))
             resolver = dns.asyncresolver.Resolver(configure=not self.server)
             if self.server:
                 _, host, resolver.port = split_address(self.server)
@@ -78,18 +82,46 @@ class SeedClient(Struct, frozen=True):
 
     async def _through(self, proxy: socks.SocksProxy, query: dns.message.Message) -> dns.message.Message:
         _, host, port = split_address(self.server)
-        reader, writer = await asyncio.open_connection(sock=await socks.connect(proxy, host, port))
-        try:
-            writer.write(query.to_wire(prepend_length=True))
-            size = int.from_bytes(await reader.readexactly(2), "big")
-            reply = dns.message.from_wire(await reader.readexactly(size))
-        finally:
-            writer.close()
-        if not query.is_response(reply):
-            raise Refused("the DNS server answered another query")
-        if reply.rcode() not in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
-            raise Refused(f"the DNS server answered {dns.rcode.to_text(reply.rcode())}")
-        return reply
+        return await _exchange(
+            *await asyncio.open_connection(sock=await socks.connect(proxy, host, port)), query
+        )
+
+    async def _at_nameserver(self, query: dns.message.Message) -> dns.message.Message:
+        """Raises Refused, OSError or EOFError."""
+        _, name, port = split_address(self.nameserver)
+        failure: Exception = Refused(f"{name} does not resolve")
+        async with aclosing(self._nameserver_hosts(name)) as hosts:
+            async for host in hosts:
+                try:
+                    async with asyncio.timeout(TIMEOUT_S):
+                        return await _exchange(*await asyncio.open_connection(host, port), query)
+                except (OSError, EOFError) as error:
+                    failure = error
+        raise failure
+
+    async def _nameserver_hosts(self, name: str) -> AsyncGenerator[str, None]:
+        if kind_of(self.nameserver) != "dns":
+            yield name
+            return
+        for kind in (A, AAAA):
+            for host in await SeedClient(self.server).hosts(
+                dns.name.from_text(name), kind, dns.message.Message()
+            ):
+                yield host
+
+
+async def _exchange(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, query: dns.message.Message
+) -> dns.message.Message:
+    with closing(writer):
+        writer.write(query.to_wire(prepend_length=True))
+        size = int.from_bytes(await reader.readexactly(2), "big")
+        reply = dns.message.from_wire(await reader.readexactly(size))
+    if not query.is_response(reply):
+        raise Refused("the DNS server answered another query")
+    if reply.rcode() not in (dns.rcode.NOERROR, dns.rcode.NXDOMAIN):
+        raise Refused(f"the DNS server answered {dns.rcode.to_text(reply.rcode())}")
+    return reply
 
 
 def _node_id(target: dns.name.Name) -> NodeId | None:

@@ -10,12 +10,16 @@ from node.runtime.socks import SocksProxy
 
 class DnsSeed(Struct, frozen=True):
     domain: str
-    nameserver: str = ""  # its authoritative one, which takes TCP: a proxy resolves no SRV record
+    nameserver: str = ""  # its authoritative one, for when a resolver fails or must not be used
 
 
 _WIKI = "soa.nodes.lightning.wiki:53"
 PUBLIC_SEEDS = {
-    "mainnet": (DnsSeed("nodes.lightning.wiki", _WIKI), DnsSeed("lseed.bitcoinstats.com")),
+    "mainnet": (
+        DnsSeed("nodes.lightning.wiki", _WIKI),
+        DnsSeed("nodes.lightning.directory", "soa.nodes.lightning.directory:53"),
+        DnsSeed("lseed.bitcoinstats.com"),
+    ),
     "testnet": (DnsSeed("test.nodes.lightning.wiki", _WIKI),),
     "testnet4": (DnsSeed("test4.nodes.lightning.wiki", _WIKI),),
     "signet": (DnsSeed("signet.nodes.lightning.wiki", _WIKI),),
@@ -32,6 +36,7 @@ class SeedQuery(Struct, frozen=True):
     domain: str
     server: str  # empty: this host's resolver
     proxy: SocksProxy | None
+    fallback: str = ""  # a name server to ask over TCP if that gives no peer
 
 
 def is_public_chain(network: str, height: int, signet_challenge: str) -> bool:
@@ -51,7 +56,7 @@ def seed_queries(config: BackendConfig, *, is_public: bool) -> list[SeedQuery]:
     if policy.dns == "never":
         raise Refused("tor.dns is never, so no DNS seed is asked")
     if "proxy" not in (policy.dns, policy.ipv4, policy.ipv6):
-        return [SeedQuery(seed.domain, bootstrap.dns_server, None) for seed in seeds]
+        return [SeedQuery(seed.domain, bootstrap.dns_server, None, seed.nameserver) for seed in seeds]
     # A node that hides its address from peers must not show it to a resolver.
     login = "dns-seed" if policy.isolate else ""
     proxy = SocksProxy(config.towers.socks or config.tor.socks, login, login)

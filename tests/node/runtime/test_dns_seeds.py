@@ -68,3 +68,13 @@ async def test_through_a_proxy_nothing_goes_elsewhere():
         seed.rcode = dns.rcode.SERVFAIL
         with pytest.raises(Refused, match="SERVFAIL"):
             await ask(client)
+
+
+async def test_the_resolver_only_finds_the_seeds_own_server():
+    async with seed_of(listed(2)) as own, DnsSeed({"soa": own.address}) as resolver:
+        client = SeedClient(resolver.address, nameserver=f"soa.{DOMAIN}:{own.address.split(':')[1]}")
+        assert await ask(client) == listed(2)
+        assert {name for name, _ in resolver.asked} == {f"soa.{DOMAIN}"}
+        resolver.nodes.clear()
+        with pytest.raises(Refused, match="does not resolve"):
+            await ask(client)

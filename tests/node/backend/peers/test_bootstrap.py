@@ -2,20 +2,25 @@
 
 from contextlib import AsyncExitStack
 
+import dns.rcode
 import msgspec
 import pytest
 from dns_seed import DOMAIN, DnsSeed, label_of
 from gossip_pen import Pen
 from ports import HOST, free_port
+from waiting import until
 
 from lnsim.chain.server import ChainServer, ChainServerOptions
 from lnsim.process.waiting import wait_until
+from node.backend.peers import seeds
 from node.backend.peers.seeds import PUBLIC_SIGNET_CHALLENGE, is_public_chain, seed_queries
 from node.config.loading import checked
 from node.config.model import BackendConfig, BitcoindConfig, StandaloneConfig
+from node.config.peers import BootstrapConfig
 from node.errors import Refused
 from node.runtime.runtime import SystemRuntime
 from node.standalone import StandaloneNode
+from node.wire.addresses import encode_address
 
 NODE_ID = Pen().node("a").hex()
 TOR_ONLY = {"only": True, "socks": "127.0.0.1:9050"}
@@ -57,9 +62,9 @@ def test_no_seed_is_asked(settings, why):
 
 @pytest.mark.parametrize("tor", [TOR_ONLY, {"socks": "127.0.0.1:9050", "ipv4": "proxy"}])
 def test_a_node_that_hides_its_address_asks_through_the_proxy(tor):
-    assert [query.proxy for query in queries()] == [None, None]
-    (query,) = queries(tor=tor)
-    assert (query.proxy.address, query.server[-3:]) == ("127.0.0.1:9050", ":53")
+    assert [query.proxy for query in queries()] == [None] * 3
+    ways = [(query.proxy.address, query.server[-3:], query.fallback) for query in queries(tor=tor)]
+    assert ways == [("127.0.0.1:9050", ":53", "")] * 2
 
 
 @pytest.mark.parametrize(
@@ -78,21 +83,28 @@ def test_a_bad_setting_is_refused_with_its_field(settings, words):
         checked(BackendConfig, settings | {"bitcoind": {"user": "u", "password": "p"}}, "test")
 
 
-async def test_a_new_node_finds_its_peers_and_says_why_it_cannot(tmp_path):
+@pytest.fixture
+async def start(tmp_path):
+    """Starts a node, and returns it with its entry for a seed."""
     failures = []
     async with AsyncExitStack() as stack:
         chain = await stack.enter_async_context(ChainServer(lambda: 1.76e9, ChainServerOptions(blocks=1)))
-        seed = await stack.enter_async_context(DnsSeed({label_of(NODE_ID): f"{HOST}:{free_port()}"}))
         bitcoind = BitcoindConfig(chain.endpoint.rpc_url, chain.endpoint.user, chain.endpoint.password)
 
-        async def start(name):
-            config = BackendConfig(data_dir=str(tmp_path / name), bitcoind=bitcoind)
+        async def start(name, **settings):
+            config = BackendConfig(data_dir=str(tmp_path / name), bitcoind=bitcoind, **settings)
             address, runtime = f"{HOST}:{free_port()}", SystemRuntime(lambda _, error: failures.append(error))
             node = StandaloneNode(StandaloneConfig(listen=address, backend=config), runtime)
             await node.start()
             stack.push_async_callback(node.stop)
             return node, {label_of(node.backend.node_id.hex()): address}
 
+        yield start
+    assert not failures
+
+
+async def test_a_new_node_finds_its_peers_and_says_why_it_cannot(start):
+    async with DnsSeed({label_of(NODE_ID): f"{HOST}:{free_port()}"}) as seed:
         (node, own), (_, first), (_, second) = [await start(name) for name in "abc"]
         bootstrap = node.backend.bootstrap
 
@@ -114,4 +126,42 @@ async def test_a_new_node_finds_its_peers_and_says_why_it_cannot(tmp_path):
         (peer,) = await node.commands.peers()
         assert label_of(peer["node_id"]) in first | second
         assert not bootstrap.failure
-    assert not failures
+
+
+async def round_on_a_public_chain(node):
+    bootstrap = node.backend.bootstrap
+    bootstrap.is_public_chain = True
+    await until(lambda: bootstrap.on_tick() or bootstrap._next_s > bootstrap._runtime.monotonic())
+
+
+@pytest.mark.parametrize("rcode", [dns.rcode.SERVFAIL, dns.rcode.NXDOMAIN, dns.rcode.NOERROR])
+async def test_after_a_failed_or_empty_answer_the_seeds_own_server_gives_a_peer(start, rcode, monkeypatch):
+    _, listed = await start("peer")
+    async with DnsSeed({}) as resolver, DnsSeed(listed) as own:
+        resolver.rcode = rcode
+        monkeypatch.setitem(seeds.PUBLIC_SEEDS, "regtest", (seeds.DnsSeed(DOMAIN, own.address),))
+        monkeypatch.setattr(
+            "node.backend.peers.bootstrap.public_descriptor", bool
+        )  # loopback passes for public
+        node, _ = await start("node", bootstrap=BootstrapConfig(dns_server=resolver.address))
+        await round_on_a_public_chain(node)
+    assert [label_of(peer["node_id"]) for peer in await node.commands.peers()] == list(listed)
+    assert resolver.asked
+    assert {transport for _, transport in own.asked} == {"tcp"}
+
+
+@pytest.mark.parametrize("passes_for_public", [True, False])
+async def test_the_stored_graph_comes_before_the_seeds(start, passes_for_public, monkeypatch):
+    peer, listed = await start("peer")
+    async with DnsSeed({}) as resolver:
+        monkeypatch.setitem(seeds.PUBLIC_SEEDS, "regtest", (seeds.DnsSeed(DOMAIN),))
+        if passes_for_public:
+            monkeypatch.setattr("node.backend.peers.bootstrap.public_descriptor", bool)
+        node, _ = await start("node", bootstrap=BootstrapConfig(dns_server=resolver.address, min_peers=1))
+        pen, port = Pen(), int(listed.popitem()[1].split(":")[1])
+        pen.node = lambda name: peer.backend.node_id if name == "peer" else Pen().node(name)
+        node.backend.graph.add_channel(pen.channel(1, "peer", "other"), 1_000)
+        node.backend.graph.add_node(pen.announce("peer", addresses=encode_address(HOST, port)))
+        await round_on_a_public_chain(node)
+    assert len(await node.commands.peers()) == passes_for_public
+    assert bool(resolver.asked) != passes_for_public
