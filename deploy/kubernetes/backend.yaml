@@ -1,12 +1,15 @@
-# From `lnnode render kubernetes`. One backend leads; the lease is in PostgreSQL, which you provide. Create these first:
-#   kubectl create secret generic lnnode-seed --from-file=seed
-#   kubectl create secret generic lnnode-tls --from-file=shared.pem --from-file=shared.key   # lnnode certs init --shared
-#   kubectl create secret generic lnnode-postgres-ca --from-file=ca.crt
-#   kubectl create secret generic lnnode-backend --from-env-file=backend.env
+# From `lnnode render kubernetes`. One backend leads; the lease is in PostgreSQL, which you provide.
 # backend.env sets LNNODE_DATABASE, LNNODE_BITCOIND__USER and LNNODE_BITCOIND__PASSWORD.
-# For a public node: kubectl exec lnnode-backend-0 -- lnnode config set announce_addresses HOST:9735
 # For a new seed, and only then, also note its birthday. Otherwise the wallet first scans the chain from far back:
 #   openssl rand -hex 32 > seed && echo "LNNODE_WALLET__BIRTHDAY_S=$(date +%s)" >> backend.env
+# Create these first:
+#   lnnode certs init --shared --dir tls
+#   kubectl create secret generic lnnode-seed --from-file=seed
+#   kubectl create secret generic lnnode-tls --from-file=tls/shared.pem --from-file=tls/shared.key
+#   kubectl create secret generic lnnode-postgres-ca --from-file=ca.crt
+#   kubectl create secret generic lnnode-backend --from-env-file=backend.env
+# The API is not on the network, so a standby refuses commands: try each pod. For a public node:
+#   for n in 0 1; do kubectl exec lnnode-backend-$n -- lnnode config set announce_addresses HOST:9735 && break; done
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: lnnode-backend}

@@ -16,6 +16,14 @@ PACKAGE = Path(__file__).parents[1]
 EXECUTABLE, PLAIN = 0o755, 0o644
 EPOCH = (1980, 1, 1, 0, 0, 0)  # the same release makes the same bundle, byte for byte
 
+INSTRUCTIONS = """upload it, and set these environment properties, with the files of `lnnode certs init --shared`:
+  LNNODE_BACKEND=HOST:9736
+  FILE_CERTIFICATE=$(base64 < shared.pem | tr -d '\\n')
+  FILE_KEY=$(base64 < shared.key | tr -d '\\n')
+  LNNODE_TLS__CERTIFICATE=secrets/certificate
+  LNNODE_TLS__AUTHORITY=secrets/certificate
+  LNNODE_TLS__KEY=secrets/key"""
+
 PROCFILE = "web: ./run.sh\n"
 
 RUN = r"""#!/bin/bash
@@ -81,7 +89,8 @@ def bundle(target: Path) -> list[str]:
     members = {
         "Procfile": (PROCFILE, PLAIN),
         "run.sh": (RUN, EXECUTABLE),
-        "requirements.txt": (_requirements(), PLAIN),
+        "requirements.txt": (f"-c constraints.txt\n{_requirements()}", PLAIN),
+        "constraints.txt": ((PACKAGE / "install/templates/constraints.txt").read_text(), PLAIN),
         ".ebextensions/frontend.config": (SETTINGS, PLAIN),
         # Where importlib.metadata looks for the version: the code is copied here, not installed.
         f"{DISTRIBUTION}-{version}.dist-info/METADATA": (

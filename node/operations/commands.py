@@ -81,9 +81,9 @@ def _bundles() -> None:
 
 def beanstalk(out: Annotated[Path, typer.Argument(help="The zip file to write.")]) -> None:
     """Bundle a frontend for AWS Elastic Beanstalk, configured by environment properties."""
-    from node.install.beanstalk import bundle  # noqa: PLC0415 - only here
+    from node.install.beanstalk import INSTRUCTIONS, bundle  # noqa: PLC0415 - only here
 
-    typer.echo(f"{out}: {len(bundle(out))} files; upload it, then set LNNODE_BACKEND")
+    typer.echo(f"{out}: {len(bundle(out))} files; {INSTRUCTIONS}")
 
 
 def cluster(node: CommandClient, as_json: AsJson = False) -> None:
