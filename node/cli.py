@@ -159,6 +159,10 @@ def run_backend(
 def frontend(config: ConfigFile = None) -> None:
     """Run a frontend: peer connections and gossip, without keys or state."""
     settings = load(FrontendConfig, config_of("frontend", config))
+    if settings.cluster.is_managed:
+        from node.install.moving import at_current_address
+
+        settings = at_current_address(settings)
     name = settings.id or _certified_name(settings) or f"f{os.getpid()}"
     logs.configure(settings.log, process="frontend", id=name)
     if (room := cap_by_file_limit(settings.max_connections)) < settings.max_connections:

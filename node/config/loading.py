@@ -8,7 +8,7 @@ import ipaddress
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from node.config.addresses import is_loopback, split_address
 from node.config.bitcoind import BitcoindConfig as BitcoindConfig  # noqa: PLC0414 - released here
@@ -16,6 +16,7 @@ from node.config.bitcoind import check_bitcoind, fold_list
 from node.config.cluster import check_cluster
 from node.config.environment import override
 from node.config.model import BackendConfig, FrontendConfig, StandaloneConfig, managed_tls
+from node.config.moved_listeners import with_moves
 from node.config.peers import check_bootstrap, parse_peers
 from node.config.section import ConfigSection
 from node.config.tor import check_announced, check_socks, check_tor
@@ -55,7 +56,8 @@ def load(kind: type[C], path: Path | None, environment: Mapping[str, str] = os.e
             fold_list(raw)
             override(raw, kind, keys, text, name)
             source += f" with {name}"
-    return checked(kind, raw, source)
+    config = checked(kind, raw, source)
+    return cast(C, with_moves(config)) if isinstance(config, FrontendConfig) else config
 
 
 def checked(kind: type[C], raw: dict[str, Any], source: str) -> C:
@@ -112,6 +114,17 @@ def kind_of_file(path: Path) -> str:
     return _kind_of(read_yaml(path, EXAMPLE))
 
 
+def kind_of_environment(environment: Mapping[str, str] = os.environ) -> str:
+    """Which of KINDS the environment configures, as in a container. Empty if it has only what clients set too."""
+    names = (
+        name.removeprefix(ENVIRONMENT_PREFIX).lower()
+        for name in environment
+        if name.startswith(ENVIRONMENT_PREFIX)
+    )
+    raw = {name.partition("__")[0]: {} if "__" in name else "" for name in names}
+    return _kind_of(raw) if raw.keys() & {"bitcoind", "backend"} else ""
+
+
 def _kind_of(raw: dict[str, Any]) -> str:
     if isinstance(raw.get("backend"), dict):
         return "standalone"
@@ -123,7 +136,7 @@ def _kind_of(raw: dict[str, Any]) -> str:
 
 def _check_addresses(config: ConfigSection, source: str) -> None:
     """`source` is the prefix of field names in errors."""
-    for name in ("link", "api", "listen", "rpc_listen", "backends", "proxy_listen", "admin"):
+    for name in ("link", "api", "listen", "rpc_listen", "backends", "own_listen", "proxy_listen", "admin"):
         for address in _addresses(config, name):
             check_address(address, f"{source}{name.removesuffix('s')}")
     if isinstance(config, StandaloneConfig):

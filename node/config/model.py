@@ -346,6 +346,9 @@ class FrontendConfig(ConfigSection, frozen=True):
     ] = ""
     log: LogConfig = LogConfig()
     cluster: ClusterConfig = ClusterConfig()
+    own_listen: Annotated[
+        str, about("Extra address for peers, which reaches this frontend alone where `listen` is shared.")
+    ] = ""
 
     def __post_init__(self) -> None:
         _fill_tls(self)

@@ -15,7 +15,7 @@ from msgspec import Struct
 
 from node.access.probe import is_alive
 from node.config.addresses import split_address
-from node.config.loading import KINDS, kind_of_file, load
+from node.config.loading import KINDS, kind_of_environment, kind_of_file, load
 from node.config.model import BackendConfig, FrontendConfig, StandaloneConfig, TlsConfig, managed_tls
 from node.config.section import ConfigSection
 from node.config.tower import TowerConfig
@@ -46,9 +46,9 @@ class ExaminedConfig(Struct, frozen=True):
     config: ConfigSection
 
 
-def load_examined(path: Path, kind: str | None) -> ExaminedConfig:
-    """Load a configuration. Its fields show its kind, unless that is given. Raises Refused."""
-    name = kind or kind_of_file(path)
+def load_examined(path: Path | None, kind: str | None) -> ExaminedConfig:
+    """Load a configuration; None is the environment's. Its fields show its kind, unless that is given. Raises Refused."""
+    name = kind or (kind_of_file(path) if path else kind_of_environment())
     if name not in KINDS:
         raise Refused(f'"{name}" is not a kind of process; use one of {", ".join(KINDS)}')
     return ExaminedConfig(name, load(KINDS[name], path))
@@ -129,6 +129,7 @@ async def _frontend(config: FrontendConfig, now_s: float) -> AsyncIterator[Findi
     found = [*doctor_alarms.disks(config), *certified, *_certified_name(config)]
     is_running = await asyncio.to_thread(is_alive, config.admin)
     found += port("listen", config.listen, is_running=is_running or config.cluster.is_managed)  # it is shared
+    found += port("own_listen", config.own_listen, is_running=is_running)
     found += port("proxy_listen", config.proxy_listen, is_running=is_running)
     found += port("admin", config.admin, is_running=is_running)
     for finding in found:

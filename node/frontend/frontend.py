@@ -134,6 +134,7 @@ class Frontend:
         # (frontend, number) is never used twice, also not after a restart under the same name
         self._number = int(runtime.now()) << NUMBER_BITS
         self._listener: BoundListener | None = None
+        self._own_listener: BoundListener | None = None
         self._proxy_listener: BoundListener | None = None
         self.listening = asyncio.Event()
         self._opening = asyncio.Lock()
@@ -343,6 +344,8 @@ class Frontend:
                     proxied = await self.runtime.listen(
                         self._config.proxy_listen, self._accept_from_proxy, share_port=self._share_port
                     )
+                if self._config.own_listen:
+                    self._own_listener = await self.runtime.listen(self._config.own_listen, self._accept)
                 self._listener, self._proxy_listener = listener, proxied
                 if not self._accepts_new_peers():  # the link was lost meanwhile
                     self._close_port()
@@ -366,12 +369,10 @@ class Frontend:
 
     def _close_port(self) -> None:
         self.listening.clear()
-        if self._proxy_listener is not None:
-            self._proxy_listener.close()
-            self._proxy_listener = None
-        if self._listener is not None:
-            self._listener.close()
-            self._listener = None
+        for listener in (self._own_listener, self._proxy_listener, self._listener):
+            if listener is not None:
+                listener.close()
+        self._own_listener = self._proxy_listener = self._listener = None
 
     # connections
 

@@ -78,7 +78,7 @@ def _was_direct(address: str, before: DialPolicy, after: DialPolicy) -> bool:
 
 def tor_only_violation(config: FrontendConfig) -> str:
     """The setting, if any, that a Tor-only node must not have."""
-    for field in ("listen", "proxy_listen"):
+    for field in ("listen", "own_listen", "proxy_listen"):
         address = getattr(config, field)
         if address and not is_loopback(address):
             return f"{field}: {address}: the backend has tor.only, so listen for the Tor daemon alone; use 127.0.0.1"

@@ -16,12 +16,12 @@ from node.config.model import BackendConfig, FrontendConfig
 from node.config.section import ConfigSection
 from node.config.tower import TowerConfig
 from node.errors import ErrorCode, Refused
-from node.install import seed
+from node.install import moving, seed
 from node.install.host import InstallHost, bindable
 from node.install.ports import PEER
 from node.install.service import ServiceInstaller, say
 from node.membership import backups, joining
-from node.membership.files import read_member
+from node.membership.files import read_member, required_roster
 from node.membership.join_protocol import JoinToken, MemberPorts
 
 CLUSTER = "cluster"  # below a member's state directory
@@ -125,7 +125,28 @@ def has_used(service: ServiceInstaller, token: JoinToken, options: JoinOptions) 
     if token.reusable and _must_rejoin(service):
         return False
     say(f"this host has joined with this token; keeping {service.config}")
+    if options.address:
+        _follow_address(service, options.address)
     return True
+
+
+def _follow_address(service: ServiceInstaller, address: str) -> None:
+    """Raises Refused for a member that cannot move there."""
+    with service.host.acting_as(service.user):
+        roster = required_roster(service.directory / CLUSTER)
+        config = load(FrontendConfig, service.config, {}) if service.kind == "frontend" else None
+        is_local = bindable(address) == address
+        known = roster.host or (moving.private_host(config) if config and is_local else address)
+        if known == address:
+            return
+        if config is None:
+            raise Refused(
+                f"--address: is {address}, and this {service.kind} has joined at {known}; run `lnnode remove "
+                f"{roster.name}`, correct {service.config}, and join with a new token"
+            )
+        moving.move_to(config, address)
+    service.stop()
+    say(f"{roster.name} has moved from {known} to {address}")
 
 
 def _must_rejoin(service: ServiceInstaller) -> bool:

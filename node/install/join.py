@@ -6,7 +6,7 @@ import itertools
 import shutil
 from contextlib import ExitStack
 
-from node.config.addresses import join_address
+from node.config.addresses import join_address, split_address
 from node.config.bitcoind import with_first
 from node.config.loading import load
 from node.config.model import BackendConfig, FrontendConfig
@@ -14,7 +14,7 @@ from node.config.scope import of_host
 from node.doctor import self_check
 from node.doctor.link import unreachable
 from node.errors import ErrorCode, Refused
-from node.install import firewall
+from node.install import firewall, moving
 from node.install.enrolment import (
     CLUSTER,
     JoinOptions,
@@ -133,6 +133,11 @@ def _enrol_frontend(host: InstallHost, token: JoinToken, options: JoinOptions, n
         if options.is_admin_local:
             settings["admin"] = join_address(admin, ports.admin)
         service.configure(settings)
+    else:
+        with host.acting_as(service.user):
+            moving.move_listeners(
+                load(FrontendConfig, service.config, {}), split_address(joined.settings["proxy_listen"])[1]
+            )
     return service
 
 

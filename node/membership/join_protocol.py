@@ -106,6 +106,7 @@ class Roster(Struct, frozen=True):
     firewall_on_join: bool = False
     targets: dict[str, tuple[str, ...]] = {}  # for backends: what Prometheus scrapes, by job
     backup_id: Tag = ""  # for frontends: the static channel backup to keep
+    host: str = ""  # where the others reach this member; empty from a leader before 0.6.0
 
 
 class EncryptedBackup(Struct, frozen=True):
@@ -145,6 +146,12 @@ class MemberSyncRequest(Struct, frozen=True):
     version: Annotated[str, Meta(max_length=64)] = ""  # the release that it runs, from 0.4.0 on
     tower_key: Annotated[str, Meta(pattern=r"^(0[23][0-9a-f]{64})?\Z")] = ""  # of a tower's own port
     disks: Annotated[tuple[DiskSpace, ...], Meta(max_length=MAX_DISKS)] = ()  # that of its files
+
+
+class MoveRequest(Struct, frozen=True):
+    """A frontend is now at the address that it calls from. `host`, if given, must be that."""
+
+    host: str = ""
 
 
 class RenewRequest(Struct, frozen=True):

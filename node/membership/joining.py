@@ -32,6 +32,7 @@ from node.membership.join_protocol import (
     JoinToken,
     MemberPorts,
     MemberSyncRequest,
+    MoveRequest,
     RenewRequest,
     RenewResponse,
     Roster,
@@ -177,6 +178,17 @@ def sync(directory: Path) -> Roster:
     return _first_answer(addresses, partial(_call, directory, "/sync", MemberSyncRequest(probe=True), Roster))
 
 
+def move(directory: Path, request: MoveRequest | None, source: str = "") -> tuple[Roster, str]:
+    """Register a new address; with None, only ask. Also returns our address in that call. Raises Refused."""
+    path, body = ("/move", request) if request else ("/sync", MemberSyncRequest(probe=True))
+
+    def ask(address: str) -> tuple[Roster, str]:
+        answer, local_host = _exchange(address, _member_context(directory), path, body, source)
+        return _decode_answer(answer, Roster, address), local_host
+
+    return _first_answer([each.join for each in required_roster(directory).backends], ask)
+
+
 def sync_and_renew(directory: Path, report: MemberSyncRequest, address: str) -> Roster:
     """Report to this backend, store its roster, and renew the certificate if asked to. Raises Refused."""
     path = directory / AUTHORITY_FILE
@@ -236,13 +248,17 @@ def _context() -> ssl.SSLContext:
 
 
 def _call(directory: Path, path: str, request: object, kind: type[T], address: str) -> T:
+    return _decode_answer(_exchange(address, _member_context(directory), path, request)[0], kind, address)
+
+
+def _member_context(directory: Path) -> ssl.SSLContext:
     context = _context()
     try:
         context.load_verify_locations(directory / AUTHORITY_FILE)
         context.load_cert_chain(directory / MEMBER_FILE)
     except OSError as error:
         raise Refused(f"cluster.directory: {directory}: {explain(error)}; run `lnnode join TOKEN`") from error
-    return _decode_answer(_exchange(address, context, path, request)[0], kind, address)
+    return context
 
 
 def _exchange(

@@ -1,7 +1,7 @@
 """The options and the output of `lnnode doctor`. It imports its checks when it runs."""
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Annotated
 
@@ -9,7 +9,7 @@ import typer
 
 from node.config.addresses import split_address
 from node.config.default_files import SYSTEM_DIRECTORY, USER_DIRECTORY, find_configs
-from node.config.loading import KINDS
+from node.config.loading import KINDS, kind_of_environment
 from node.config.model import BackendConfig, StandaloneConfig
 from node.config.section import ConfigSection
 from node.doctor.finding import Finding, Severity, bad
@@ -65,7 +65,9 @@ def doctor(
     found: list[Finding] = []
     for path, who in patients.items():
         found += _print_findings(
-            "" if config and not cluster else str(path), asyncio.run(examine(who, now())), quiet=quiet
+            "" if config and not cluster else str(path or "the environment"),
+            asyncio.run(examine(who, now())),
+            quiet=quiet,
         )
     for path in balancers:
         found += _print_findings(str(path), _balancer(path), quiet=quiet)
@@ -75,7 +77,7 @@ def doctor(
         raise typer.Exit(1)
 
 
-def _config_files(config: Path | None, kind: str | None) -> tuple[list[Path], list[Path]]:
+def _config_files(config: Path | None, kind: str | None) -> tuple[Sequence[Path | None], list[Path]]:
     """Those of the node's processes, and those of balancers. Raises Refused if there is none."""
     if config:
         return ([], [config]) if config.name == "balancer.yaml" else ([config], [])
@@ -85,6 +87,8 @@ def _config_files(config: Path | None, kind: str | None) -> tuple[list[Path], li
         path for each in ([kind] if kind else KINDS) for path in find_configs(each) if path not in balancers
     ]
     if not (paths or balancers):
+        if kind_of_environment():
+            return [None], []
         raise Refused(
             f"no configuration in {USER_DIRECTORY} or {SYSTEM_DIRECTORY}; name a file, or run `lnnode init`"
         )

@@ -80,6 +80,7 @@ MESSAGES = {
     "join_refused": "A request to join the cluster was refused.",
     "invoice_request_refused": "No invoice could be made for one of our offers, usually because no channel is usable.",
     "member_departed": "A frontend stayed away for too long, and has left the membership.",
+    "member_moved": "A frontend has registered a new address.",
     "member_returned": "A frontend that had left the membership by itself is back.",
     "refund_not_paid": "An invoice for one of our refunds was not paid.",
     "invoices_not_expired": "Expired invoices were not marked or deleted because the database could not be read. The node retries.",

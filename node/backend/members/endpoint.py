@@ -8,6 +8,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from node.backend.members import target_ports, tokens
 from node.backend.members.membership import ClusterMembership, MemberReport
+from node.backend.members.networks import is_same_ip
 from node.backend.members.registry import certified, with_ports
 from node.backend.members.standby_settings import standby_settings, standby_warnings
 from node.backend.members.tokens import MAX_MEMBERS
@@ -24,6 +25,7 @@ from node.membership.join_protocol import (
     JoinResponse,
     MemberPorts,
     MemberSyncRequest,
+    MoveRequest,
     OnionAddressRequest,
     RenewRequest,
     RenewResponse,
@@ -116,6 +118,10 @@ class JoinEndpoint:
                 if not report.probe:
                     self._readmit(request)
                 return self._sync(self._caller(request), report, request.source)
+            case "POST", "/move":
+                move = _body(request, MoveRequest)
+                self._readmit(request)
+                return self._move(self._caller(request), move.host or request.source, request.source)
             case "POST", "/backup":
                 return self._backup(self._caller(request))
             case "POST", "/renew":
@@ -245,6 +251,23 @@ class JoinEndpoint:
             )
             self._membership.departures.seen(row.name)
             self._membership.issuer.trusts(row.name, request.trusts)
+        return self._membership.roster(row)
+
+    def _move(self, row: MemberRow, host: str, source: str) -> Roster:
+        """security: balancers send strangers' bytes to the new address, so the limits of a reusable token apply."""
+        if row.role != MemberRole.FRONTEND.value or not is_same_ip(host, source):
+            raise Refused(
+                f"address: only a frontend can move, and only to the address that it calls from, which is {source}; "
+                f"for {host!r:.80}, run `lnnode remove {row.name}` and join with a new token",
+                error_code=ErrorCode.FORBIDDEN,
+            )
+        if token := self._membership.tokens.reusable(row.token_id):
+            tokens.check_subnet(token, source, source)
+        if row.token_id:
+            target_ports.check_new(target_ports.ports_of(row), source, self._registry.active)
+        self._registry.keep(row := row._replace(host=source, source=source))
+        self._membership.departures.seen(row.name)
+        log.info("member_moved", member=row.name, address=source)
         return self._membership.roster(row)
 
     def _renew(self, row: MemberRow, request: RenewRequest) -> RenewResponse:

@@ -233,6 +233,7 @@ class ClusterMembership:
             firewall_on_join=self.firewall.on_join,
             targets=self._targets() if row.role == MemberRole.BACKEND.value else {},
             backup_id=self.backup.id if self.backup and is_frontend else "",
+            host=row.host,
         )
 
     def _targets(self) -> dict[str, tuple[str, ...]]:

@@ -22,7 +22,7 @@ def check_new(ports: MemberPorts, host: str, members: Iterable[MemberRow]) -> No
     neighbours = [
         row for row in members if row.role != MemberRole.FRONTEND.value and is_same_ip(row.host, host)
     ]
-    taken = SERVICE_PORTS.union(*(asdict(_ports_of(row)).values() for row in neighbours))
+    taken = SERVICE_PORTS.union(*(asdict(ports_of(row)).values() for row in neighbours))
     for name in TARGETS:
         if (port := getattr(ports, name)) and (port < FIRST_UNPRIVILEGED or port in taken):
             raise Refused(
@@ -34,7 +34,7 @@ def check_new(ports: MemberPorts, host: str, members: Iterable[MemberRow]) -> No
 
 def as_joined(row: MemberRow, reported: MemberPorts) -> tuple[MemberPorts, str]:
     """It may close a port that it joined with, but register no other. Returns its ports, and a warning."""
-    joined = _ports_of(row)
+    joined = ports_of(row)
     moved = {
         name: getattr(joined, name)
         for name in TARGETS
@@ -46,5 +46,5 @@ def as_joined(row: MemberRow, reported: MemberPorts) -> tuple[MemberPorts, str]:
     return replace(reported, **moved), warning if moved else ""
 
 
-def _ports_of(row: MemberRow) -> MemberPorts:
+def ports_of(row: MemberRow) -> MemberPorts:
     return msgspec.json.decode(row.ports, type=MemberPorts)

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 import yaml
+from ports import free_port
 from typer.testing import CliRunner
 
 from node.cli import app
-from node.install.beanstalk import bundle
+from node.install.beanstalk import INSTRUCTIONS, bundle
 from node.runtime.release import release
 
 
@@ -126,3 +127,25 @@ def test_the_balancer_keeps_the_peers_of_a_draining_frontend(unpacked: Path):
 def test_a_place_that_can_not_be_written_is_named(tmp_path: Path):
     result = CliRunner().invoke(app, ["bundle", "beanstalk", str(tmp_path / "none" / "a.zip")])
     assert "name a file that can be written" in str(result.exception)
+
+
+def test_it_installs_the_tested_versions(unpacked: Path):
+    option, name = (unpacked / "requirements.txt").read_text().split()[:2]
+    assert option == "-c"
+    assert (unpacked / name).read_text() == (Path(__file__).parents[3] / "constraints.txt").read_text()
+
+
+def test_the_printed_properties_give_the_link_its_tls(unpacked: Path, metadata: str):
+    assert CliRunner().invoke(app, ["certs", "init", "--shared", "--dir", str(unpacked)]).exit_code == 0
+    properties = " ".join(INSTRUCTIONS.replace("HOST", "127.0.0.1").splitlines()[1:])
+    (python := unpacked / "python").write_text(f'#!/bin/sh\nexec {sys.executable} -P "$1" "$2" doctor\n')
+    python.chmod(0o755)
+    given = {"PATH": os.environ["PATH"], "HOME": str(unpacked), "METADATA": metadata, "PYTHON": str(python)}
+    line = f"{properties.replace('9736', str(free_port()))} bash run.sh"
+    ran = subprocess.run(
+        ["sh", "-c", line], cwd=unpacked, env=given, capture_output=True, text=True, check=False
+    )
+    assert "configuration of a frontend" in ran.stdout, ran.stderr
+    assert [line for line in ran.stdout.splitlines() if line.startswith("ok") and "certificate" in line], (
+        ran.stdout
+    )

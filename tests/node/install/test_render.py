@@ -13,7 +13,7 @@ from missing import installed, missing
 from typer.testing import CliRunner
 
 from node.cli import app
-from node.config.loading import load
+from node.config.loading import kind_of_environment, load
 from node.config.model import BackendConfig, FrontendConfig
 from node.config.scope import named_in
 from node.errors import Refused
@@ -265,6 +265,12 @@ def test_kubernetes_updates_reach_the_leader_and_frontends_find_it(render):
     assert config["bitcoind"]["zmq"]
 
 
+@pytest.mark.parametrize("leader", ["lnnode-backend-0", "lnnode-backend-1"])
+def test_the_kubernetes_files_command_reaches_whichever_pod_leads(render, leader):
+    (line,) = re.findall(r"^#   (.*config set.*)", render("kubernetes").stdout, re.MULTILINE)
+    assert check("sh", "-c", f'kubectl() {{ [ "$2" = {leader} ] && echo "$6"; }}; {line}') == "set\n"
+
+
 def test_compose_configures_processes_that_can_start(render, tmp_path):
     text = render("compose", network="signet").stdout
     model = yaml.safe_load(re.sub(r"\$\{\w+:[-?]([^}]*)\}", r"\1", text))
@@ -272,6 +278,9 @@ def test_compose_configures_processes_that_can_start(render, tmp_path):
     environment = {key: value or "" for key, value in services["backend"]["environment"].items()}
     leader = load(BackendConfig, None, environment)
     assert (named_in(leader), leader.file_id) == ({}, "rendered")
+    of_image = {"LNNODE_DATA_DIR": "/var/lib/lnnode"}
+    examined = ({}, environment, services["frontend-1"]["environment"])
+    assert [kind_of_environment(of_image | each) for each in examined] == ["", "backend", "frontend"]
     for name in ("frontend-1", "frontend-2", "frontend-3"):
         assert load(FrontendConfig, None, services[name]["environment"]).backends == (leader.link_address,)
         assert services[name]["volumes"] == ["link:/run/lnnode:ro"]  # not the seed's
