@@ -148,6 +148,7 @@ class NodeUnderTest:
         self.is_standalone = False  # the backend's process takes peers itself; set before `start_backend`
         self._listen = listen
         self._port = ReservedPort(listen)
+        self._own_ports = {name: ReservedPort(listen) for name in self.frontends}
         self.page: HubStatusPage | None = None
         self.certificates: LinkCertificates | None = None
         self._link_port: ReservedPort | None = None  # of TLS
@@ -163,6 +164,11 @@ class NodeUnderTest:
     def address(self) -> str:
         """Where the frontends listen, all of them."""
         return join_address(self._listen, self._port.number)
+
+    @property
+    def frontend_addresses(self) -> dict[str, str]:
+        """Where each frontend listens alone."""
+        return {name: join_address(self._listen, port.number) for name, port in self._own_ports.items()}
 
     @property
     def link(self) -> str:
@@ -273,6 +279,7 @@ class NodeUnderTest:
         config = {
             "id": name,
             "listen": self.address,
+            "own_listen": self.frontend_addresses.get(name, ""),
             "backend": self.link,
             "reconnect_s": 0.1,
             "log": {"level": "warning"},
@@ -288,7 +295,7 @@ class NodeUnderTest:
         for group in (first, self.frontends, BACKENDS, ["chain"]):
             await supervisor.stop([name for name in group if name in supervisor.children])
         await supervisor.stop()
-        for held in (self._port, self._link_port, self.chain_program, self.page):
+        for held in (self._port, *self._own_ports.values(), self._link_port, self.chain_program, self.page):
             if held is not None:
                 held.close()
 

@@ -5,7 +5,7 @@ import contextlib
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import partial
-from itertools import product
+from itertools import cycle, product
 from typing import Any
 
 import msgspec
@@ -28,7 +28,7 @@ SETTLE_TIMEOUT_S = 60.0
 MAX_OPENING = 50  # channels on their way at once: below what a node lets be pending
 CONFIRM_TIMEOUT_S = 5.0  # after blocks, until more of them are tried
 TRIES = 5  # for one open: a fresh connection may be lost to another one of the same peer
-MAX_MOVES = 60  # the kernel picks a frontend for each connection by chance; a few tries suffice
+MAX_MOVES = 60  # through Tor, a frontend is picked by chance
 STRANGERS_S = 5.0
 STRANGERS_TRIES = 48  # four minutes: with default settings, a node relays gossip only every other minute
 BLOCKS_TIMEOUT_S = 120.0
@@ -46,6 +46,7 @@ class PlannedConnection(Struct, frozen=True):
     other: str
     node_id: str  # of the other one
     address: str
+    frontend_address: str = ""  # dialled first; the node then keeps `address` for reconnecting
 
 
 Opening = tuple[PlannedConnection, ChannelsSpec | BetweenSpec]
@@ -85,14 +86,14 @@ class NetworkBuilder:
         """
         if self._nodes:
             await self._list_peers()
-            await all_of(*map(_connect, self._ties()))
+            await all_of(*map(_connect, self._placed_ties()))
             self._say("info", f"{len(self._nodes)} peers connected")
             if spread:
                 await self.spread()
             await self._open()
             await self._usable()
             if hurry and not self._has_strangers and not self._by_onion:
-                await all_of(*map(_reconnect, self._ties()))
+                await all_of(*map(_reconnect, self._placed_ties()))
                 await self._usable()
             await self._learn()
         if self._light:
@@ -117,7 +118,21 @@ class NetworkBuilder:
             movable = [tie for tie in dialled if held.get(self._peers[tie.name].node_id) == fullest]
             if all(counts.values()) or most < 2 or not movable:
                 return
-            await _reconnect(movable[0])
+            await _reconnect(self._placed(movable[0], min(counts, key=counts.__getitem__)))
+
+    def _placed_ties(self) -> list[PlannedConnection]:
+        """The hub's peers take its frontends in turn (decision 107)."""
+        turns = cycle(self._stage.frontend_addresses or [""])
+        return [self._placed(tie, next(turns)) if tie.other == HUB else tie for tie in self._ties()]
+
+    def _placed(self, tie: PlannedConnection, frontend: str) -> PlannedConnection:
+        """Other implementations would keep the frontend's address, and never fail over."""
+        foreign = (
+            node.name for group in self._whole if group.spec.implementation != OURS for node in group.nodes
+        )
+        if tie.name in self._by_onion or tie.name in foreign:
+            return tie
+        return msgspec.structs.replace(tie, frontend_address=self._stage.frontend_addresses.get(frontend, ""))
 
     def _ties(self) -> list[PlannedConnection]:
         """The connections to make: one for each pair with channels, and one from each peer to the hub.
@@ -332,6 +347,9 @@ def _each(group: PeerGroup) -> int:
 
 
 async def _connect(tie: PlannedConnection) -> None:
+    if tie.frontend_address:
+        with contextlib.suppress(CallFailed):  # it is down or draining
+            await calls(tie.node).connect(node_id=tie.node_id, address=tie.frontend_address)
     await _retrying(tie).connect(node_id=tie.node_id, address=tie.address)
 
 

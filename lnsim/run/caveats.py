@@ -105,7 +105,7 @@ def _interrupted(name: str, metrics: Mapping[str, float]) -> Iterator[str]:
 
 
 def _spread(scenario: Scenario, series: Mapping[str, TimeSeries]) -> Iterator[str]:
-    """Warn of sessions spread unevenly: frontends share one port, and the kernel picks one per connection."""
+    """Warn of sessions spread unevenly: light peers, Tor and other implementations get a frontend by chance."""
     sampled = ((name, series.get(f"{name}.sessions")) for name in frontends(scenario))
     sessions = {name: found.values[0] for name, found in sampled if found is not None}
     least, most = min(sessions.values(), default=0), max(sessions.values(), default=0)

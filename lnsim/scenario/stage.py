@@ -132,6 +132,7 @@ class Stage(ABC):
         self.recorder = recorder
         self.hub_id = ""
         self.hub_address = ""
+        self.frontend_addresses: Mapping[str, str] = {}  # of those that can be dialled singly
         self.frontends: Sequence[str] = ()
         self.groups: Mapping[str, PeerGroup] = {}
         self.versions: Mapping[str, str] = {}  # of nodes that are not ours, by group

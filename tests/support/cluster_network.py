@@ -20,6 +20,7 @@ async def build_network(cluster):
         hub=cluster.api,
         hub_id=cluster.node_id,
         hub_address=cluster.address,
+        frontend_addresses=cluster.frontend_addresses,
         frontends=cluster.frontends,
         chain=cluster,
     )

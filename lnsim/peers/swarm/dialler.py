@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections import deque
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Protocol
 
 from msgspec import Struct
@@ -28,10 +29,16 @@ class DialTarget(Struct, frozen=True):
 
     address: str
     proxy: SocksProxy | None = None
+    others: tuple[str, ...] = ()  # tried in order while ports are closed, as a balancer would
 
     async def connect(self, runtime: Runtime, factory: ProtocolFactory) -> None:
         """Raises OSError or TimeoutError where nobody answers."""
-        await runtime.connect(self.address, factory, proxy=self.proxy)
+        *first, last = self.address, *self.others
+        for address in first:
+            with suppress(ConnectionRefusedError):
+                await runtime.connect(address, factory, proxy=self.proxy)
+                return
+        await runtime.connect(last, factory, proxy=self.proxy)
 
 
 class DialRequester(Protocol):
@@ -78,7 +85,11 @@ class SwarmDialler:
     def way(self, circuit: str) -> DialTarget:
         """One of the node's addresses, chosen at random."""
         address = self._runtime.random.choice(self._addresses)
-        return DialTarget(address, SocksProxy(self._socks, circuit, PASSWORD) if self._socks else None)
+        others = [each for each in self._addresses if each != address]
+        self._runtime.random.shuffle(others)
+        return DialTarget(
+            address, SocksProxy(self._socks, circuit, PASSWORD) if self._socks else None, tuple(others)
+        )
 
     def stop(self) -> None:
         """Stop dialling, and cancel the attempts in progress."""

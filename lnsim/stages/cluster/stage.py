@@ -108,6 +108,7 @@ class ClusterStage(ProcessStage):
         if web:
             self.cluster.serve_page()
         self.hub_address = self.cluster.address
+        self.frontend_addresses = self.cluster.frontend_addresses
         self.frontends = self.cluster.frontends
         self._link_delay_s = topology.cluster.hosts.link_delay_s if self.frontends else 0.0
         self._links = self._link_proxy() if self._has(LinkFault) or self._link_delay_s else None
@@ -349,7 +350,7 @@ class ClusterStage(ProcessStage):
 
     def _way(self, spec: PeersSpec) -> dict[str, Any]:
         if spec.through == DIRECT:
-            return {"addresses": [self.hub_address]}
+            return {"addresses": list(self.frontend_addresses.values()) or [self.hub_address]}
         assert self.onion is not None, (
             "the file's check let nobody through to an onion service that is not there"
         )

@@ -61,6 +61,7 @@ def test_an_external_node_opens_one_channel_at_a_time_and_gets_its_confirmations
             hub=None,
             hub_id="stranger",
             hub_address="there",
+            frontend_addresses={},
             chain=stranger,
             scenario=Scenario(duration_s=1, topology=Topology(peers={"visitors": spec})),
         )

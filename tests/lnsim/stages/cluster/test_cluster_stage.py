@@ -9,6 +9,7 @@ import pytest_asyncio
 from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.process.api_client import CallFailed
 from lnsim.process.waiting import all_of, wait_until
+from lnsim.run.builder import NetworkBuilder, _reconnect
 from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
 from lnsim.scenario.stage import LinkState
 from lnsim.scenario.workloads import LinkFault, Rude, SlowDisk
@@ -66,6 +67,18 @@ async def test_peers_of_both_kinds_reach_the_node_under_test(stage):
     assert taken >= {"f1.messages_in_per_s", "f2.sessions", "f1.link_delay_ms", "f2.cpu_share"}
     assert taken >= {"swarm.crowd.connected", "chain.height", "backend.commits_per_s"}
     assert stage.recorder.metrics()["swarm.crowd.connected.last"] == LIGHT
+
+
+async def test_the_builder_chooses_each_peers_frontend(stage):
+    nodes, ties = stage.groups["nodes"].nodes, NetworkBuilder(stage, lambda *_: None)._placed_ties()
+    for _ in range(3):  # chance would not do it again and again
+        await all_of(*map(_reconnect, ties))
+
+        async def are_placed() -> bool:
+            held = {peer["node_id"]: peer["frontend"] for peer in await stage.hub.call("peers")}
+            return [held.get(node.node_id) for node in nodes] == ["f1", "f2", "f1"]
+
+        await wait_until(are_placed, 30, "the peers take the frontends in turn")
 
 
 async def test_a_killed_frontend_is_back_and_so_are_its_peers(stage):
