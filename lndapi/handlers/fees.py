@@ -79,7 +79,7 @@ async def _earned_sat(node: HandlerContext, days: list[DayTotals], last: int) ->
 async def update_channel_policy(
     node: HandlerContext, request: ln.PolicyUpdateRequest
 ) -> ln.PolicyUpdateResponse:
-    """Update one channel or all open ones. Failures are reported per channel."""
+    """Update one channel or all open ones. The failures that LND knows are reported per channel."""
     if request.WhichOneof("scope") is None:
         raise request_error("unknown scope: <nil>")
     wanted = _wanted(request)
@@ -103,7 +103,7 @@ async def update_channel_policy(
 async def _update(
     node: HandlerContext, view: ChannelDetails | None, wanted: SetFeesArguments
 ) -> tuple[ln.UpdateFailure.ValueType, str] | None:
-    """Why it failed, if it did."""
+    """Why it failed, if it did. Raises LndError for a policy that the node refuses."""
     if view is not None and stages.stage(view) is ChannelStage.PENDING_OPEN:
         return ln.UPDATE_FAILURE_PENDING, "not yet confirmed"
     if view is None or stages.stage(view) is not ChannelStage.OPEN or not view["terms"]:
@@ -113,7 +113,8 @@ async def _update(
     try:
         await node.api.setfees(channel_id=view["channel_id"], **wanted)
     except NodeRefusedError as error:
-        return ln.UPDATE_FAILURE_INVALID_PARAMETER, error.text
+        # LND would have applied it, so tools do not look for it in `failed_updates`.
+        raise request_error(error.text) from error
     return None
 
 

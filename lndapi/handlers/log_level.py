@@ -45,9 +45,7 @@ def _parsed(spec: str) -> dict[str, LogLevel]:
     for part in spec.split(","):
         subsystem, _, name = part.rpartition("=")
         if name not in LEVELS:
-            raise request_error(
-                f"the specified debug level [{name:.40}] is invalid; use one of {', '.join(LEVELS)}"
-            )
+            raise request_error(f"the specified debug level [{name:.40}] is invalid")
         if subsystem and subsystem not in SUBSYSTEMS:
             raise request_error(
                 f"the specified subsystem [{subsystem:.40}] is invalid -- supported subsystems are [{' '.join(SUBSYSTEMS)}]"

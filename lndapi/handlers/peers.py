@@ -128,8 +128,8 @@ async def send_custom_message(
 async def subscribe_custom_messages(
     node: HandlerContext, _: ln.SubscribeCustomMessagesRequest
 ) -> AsyncIterator[ln.CustomMessage]:
-    """Of odd types, from peers with channels."""
-    async with aclosing(node.api.messages()) as messages:
+    """Of odd types from peers with channels, and of even types from any peer."""
+    async with aclosing(node.api.messages(even_types=True)) as messages:
         async for each in messages:
             if "missed" in each:
                 if each["missed"]:

@@ -122,6 +122,4 @@ async def get_own_tower(
             return watchtower_pb2.GetInfoResponse(
                 pubkey=bytes.fromhex(tower["key"]), listeners=tower["addresses"], uris=uris
             )
-    raise request_error(
-        "watchtower not active: a tower is a process of its own; `lnnode token --role tower` adds one to the cluster"
-    )
+    raise request_error("watchtower not active")

@@ -1,19 +1,25 @@
 """The wallet: its balance, addresses and UTXOs, and sending from it."""
 
 import asyncio
+import secrets
+from base64 import b64decode
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import TypedDict
 
 import wallycore as wally
 
 from lndapi.calls import serve
-from lndapi.errors import GrpcCode, NodeRefusedError, request_error
+from lndapi.errors import GrpcCode, LndError, NodeRefusedError, request_error
 from lndapi.handlers import spending
 from lndapi.handlers.spending import ACCOUNT, check_account
 from lndapi.node import HandlerContext
 from lndapi.protos import lightning_pb2 as ln
 from lndapi.protos import walletkit_pb2 as kit
 from node.bitcoin.addresses import address_of
+from node.bitcoin.psbt import TX_VERSION
+from node.bitcoin.psbt_editor import Psbt
+from node.bitcoin.transaction import Transaction, TxOut
 from node.schema.wallet import AccountInfo, AddressInfo, AddressType, CoinInfo
 
 BECH32: AddressType = "bech32"
@@ -323,9 +329,7 @@ async def send_outputs(node: HandlerContext, request: kit.SendOutputsRequest) ->
     network = (await node.api.getinfo())["network"]
     outputs = {address_of(output.pk_script, network) or "": output.value for output in request.outputs}
     if "" in outputs or len(outputs) < len(request.outputs):
-        raise request_error(
-            "outputs: each script must have an address, and appear once; use FundPsbt for others"
-        )
+        return kit.SendOutputsResponse(raw_tx=await _send_to_scripts(node, request))
     sent = await node.within(SEND_S).withdrawmany(
         outputs=outputs,
         feerate_per_kw=request.sat_per_kw,
@@ -336,6 +340,35 @@ async def send_outputs(node: HandlerContext, request: kit.SendOutputsRequest) ->
     )
     (details,) = await node.api.transactiondetails(txids=[sent["txid"]])
     return kit.SendOutputsResponse(raw_tx=bytes.fromhex(details["tx"]))
+
+
+async def _send_to_scripts(node: HandlerContext, request: kit.SendOutputsRequest) -> bytes:
+    """By way of a PSBT, since a withdrawal pays only addresses, and each once."""
+    label, holder = spending.label(request.label), secrets.token_hex(LEASE_ID_SIZE)
+    outputs = tuple(TxOut(output.value, output.pk_script) for output in request.outputs)
+    try:
+        template = Psbt.of(Transaction(TX_VERSION, (), outputs, 0))
+    except (ValueError, OverflowError) as error:
+        raise request_error("outputs: each needs a script, and a value from 0 to 21 million BTC") from error
+    funded = await node.api.walletfundpsbt(
+        psbt=template.serialize().hex(),
+        holder=holder,
+        for_s=LEASE_S,
+        feerate_per_kw=request.sat_per_kw,
+        min_confirmations=spending.confirmations(
+            request.min_confs, spend_unconfirmed=request.spend_unconfirmed
+        ),
+    )
+    try:
+        signed = await node.api.walletsignpsbt(psbt=funded["psbt"], holder=holder, for_s=LEASE_S)
+        tx = Psbt(b64decode(signed["psbt"])).finalize()
+        await node.within(SEND_S).broadcast(tx=tx.hex(), label=label)
+    except NodeRefusedError:
+        for spend in Psbt(b64decode(funded["psbt"])).tx.inputs:
+            with suppress(LndError):  # then the lease expires
+                await node.api.release(coin=f"{spend.txid[::-1].hex()}:{spend.vout}", holder=holder)
+        raise
+    return tx
 
 
 async def _tx_options(

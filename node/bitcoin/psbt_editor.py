@@ -1,15 +1,24 @@
 """Reads and edits a PSBT (BIP 174 and 370) on libwally, keeping the fields that it does not touch."""
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import wallycore as wally
 
 from node.bitcoin.psbt import finalized
+from node.bitcoin.scripts import OP_1, PUSH_32
 from node.bitcoin.transaction import SIGHASH_ALL, Transaction, TxIn, TxOut
 from node.errors import Invalid
 
 SIGHASH_DEFAULT = 0
+
+
+class KeyOrigin(NamedTuple):
+    """A public key, before any Taproot tweak, and its BIP 32 derivation."""
+
+    key: bytes
+    fingerprint: bytes
+    path: str
 
 
 class Psbt:
@@ -83,6 +92,28 @@ class Psbt:
         if script_sig:
             wally.psbt_set_input_redeem_script(self._psbt, index, script_sig[1:])
 
+    def add_previous_tx(self, index: int, tx: bytes) -> None:
+        """A segwit v0 signature covers only its own input's amount, so other signers ask for this proof."""
+        wally.psbt_set_input_utxo(self._psbt, index, wally.tx_from_bytes(tx, wally.WALLY_TX_FLAG_USE_WITNESS))
+
+    def add_input_origin(self, index: int, script: bytes, origin: KeyOrigin) -> None:
+        path, x_only = wally.bip32_path_from_str(origin.path, 0, 0, 0), origin.key[-32:]
+        if is_taproot(script):
+            wally.psbt_set_input_taproot_internal_key(self._psbt, index, x_only)
+            wally.psbt_add_input_taproot_keypath(self._psbt, index, 0, x_only, None, origin.fingerprint, path)
+        if origin.key != x_only:  # LND has it for Taproot too
+            wally.psbt_add_input_keypath(self._psbt, index, origin.key, origin.fingerprint, path)
+
+    def add_change_origin(self, index: int, script: bytes, origin: KeyOrigin) -> None:
+        path, x_only = wally.bip32_path_from_str(origin.path, 0, 0, 0), origin.key[-32:]
+        if is_taproot(script):
+            wally.psbt_set_output_taproot_internal_key(self._psbt, index, x_only)
+            wally.psbt_add_output_taproot_keypath(
+                self._psbt, index, 0, x_only, None, origin.fingerprint, path
+            )
+        else:
+            wally.psbt_add_output_keypath(self._psbt, index, origin.key, origin.fingerprint, path)
+
     def add_signature(self, index: int, witness: Sequence[bytes]) -> None:
         """From the witness of a P2WPKH or a Taproot key path spend."""
         if len(witness) == 1:
@@ -93,3 +124,7 @@ class Psbt:
     def finalize(self) -> bytes:
         """Finalize every input, and return the signed transaction. Raises Invalid."""
         return finalized(self._psbt)
+
+
+def is_taproot(script: bytes) -> bool:
+    return script.startswith(OP_1 + PUSH_32)

@@ -25,12 +25,12 @@ def encode_final(payload: HopPayload, records: CustomRecords) -> bytes:
 def decode_final(data: bytes) -> tuple[HopPayload, CustomRecords]:
     """A payload for the final hop. Raises MalformedMessage.
 
-    Custom records of a keysend are for the application behind the node, which gets them all, so even types are accepted
-    too, as LND does. Anywhere else an unknown even type fails the HTLC, and odd custom ones are kept.
+    Custom records are for the application behind the node, which gets them all, so even types are accepted too, as LND
+    does. Any other unknown even type fails the HTLC.
     """
     records = split_tlvs(data)
     custom = tuple(each for each in records if each[0] >= FIRST_CUSTOM_TYPE and each[0] != KEYSEND_PREIMAGE)
-    if not custom or all(number != KEYSEND_PREIMAGE for number, _ in records):
+    if not custom:
         return decode_tlvs(HopPayload, data), custom
     stream = encode_records(each for each in records if each not in custom)
     return decode_tlvs(HopPayload, stream), custom

@@ -56,7 +56,10 @@ def route(message: bytes) -> MessageDestination:
     if found is None:
         # BOLT 1: an unknown odd message may be ignored, an unknown even one may not
         # bolt1.messages.odd, bolt1.messages.even
-        return MessageDestination.IGNORE if message_type(message) % 2 else MessageDestination.FORBIDDEN
+        if message_type(message) % 2:
+            return MessageDestination.IGNORE
+        # Only the backend knows whether a program takes even custom types.
+        return MessageDestination.BACKEND if is_custom(message) else MessageDestination.FORBIDDEN
     return found
 
 

@@ -108,8 +108,9 @@ class PeerCalls:
         """Send a custom message to a connected peer. `data` is hex. A peer disconnects at an even type that it does not know."""
 
     @stream(Permission.ADMIN)
-    def messages(self) -> CustomMessage | MissedMessages:
+    def messages(self, *, even_types: bool = False) -> CustomMessage | MissedMessages:
         """Stream the custom messages of odd types that peers with channels send, and LSPS messages of any peer.
 
+        `even_types` adds those of even types, from any peer. While no stream takes them, they end the peer's session.
         An entry with `missed` counts those dropped for a slow reader; it is also sent, with 0, as a keepalive.
         """

@@ -6,7 +6,7 @@ from msgspec import Struct
 
 from node.bitcoin.block import compact_size
 from node.bitcoin.fees import DUST_P2WPKH_SAT
-from node.bitcoin.scripts import is_witness_program
+from node.bitcoin.scripts import OP_RETURN, is_witness_program
 from node.bitcoin.transaction import TxOut
 from node.errors import Refused
 from node.feebump.claim_fees import INCREMENT_PER_KW, fee_sat
@@ -169,7 +169,8 @@ def _less(order: SpendRequest, sat: int) -> tuple[TxOut, ...]:
 
 def _check_selection(plan: CoinSelection) -> CoinSelection:
     for output in plan.outputs:
-        if output.sat < (least_sat := dust_limit_sat(output.script)):
+        least_sat = 0 if output.script.startswith(OP_RETURN) else dust_limit_sat(output.script)
+        if output.sat < least_sat:
             raise Refused(
                 f"an output of {max(0, output.sat)} sat is dust, which no node relays; pay at least {least_sat} sat, "
                 f"besides the fee of {plan.fee_sat} sat"

@@ -87,7 +87,7 @@ class PeerMessageDispatcher:
         session.link.end_session(session, reason, warning)
 
     def _dispatch(self, session: Session, raw: bytes) -> None:
-        message = decode(raw)
+        message = self.custom_messages.even_message(raw) or decode(raw)
         match message:
             case bolt2.ChannelMessage():
                 self._to_channel(session, message.channel_id, message)

@@ -53,10 +53,6 @@ DELIBERATE = {
     "no CHANNEL_UPDATE events: ThunderHub's client ends its subscription at the first one": (
         "channels/events of a payment: all",
     ),
-    "the node adds the remedy to LND's text": (
-        "operator/own tower: error.message",
-        "operator/unknown log level: error.message",
-    ),
     "only the node key signs, and nothing that could be the hash of gossip or of a transaction": (
         "operator/a digest: all",
         "operator/a channel key: all",

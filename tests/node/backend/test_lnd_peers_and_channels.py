@@ -17,6 +17,7 @@ from node.backend.api.server import ApiServer
 from node.backend.peers.dialler import MAX_PAUSE_S
 from node.config.features import FeaturesConfig
 from node.link.messages import DialFailed, DialPeer, FrontendStatus, SessionTraffic
+from node.peer.routing import MessageDestination, route
 from node.runtime.http.server import HttpServer
 from node.wire.bolt2 import ACCOUNTABLE_TYPE
 
@@ -111,6 +112,23 @@ async def test_a_custom_message_reaches_a_subscriber(rig, node):
         for message_type in (32_767, 40_001):  # the first is below the custom range
             frontend.message(session, message_type.to_bytes(2) + b"hi")
         assert await done(rig, first) == ln.CustomMessage(peer=rig.alice.node_id, type=40_001, data=b"hi")
+
+
+async def test_an_even_custom_message_is_taken_only_while_somebody_subscribes(rig, node):
+    (frontend, session), board = rig.alice.place, rig.bench.backend.switchboard
+    raw = b"\x80\0hi"
+    assert route(raw) is MessageDestination.BACKEND
+    async with aclosing(
+        peers.subscribe_custom_messages(node, ln.SubscribeCustomMessagesRequest())
+    ) as messages:
+        first = asyncio.ensure_future(anext(messages))
+        await rig.bench.until(lambda: board.custom_messages._readers)
+        frontend.message(session, raw)
+        assert (await done(rig, first)).type == 32_768
+        assert board.session_of(rig.alice.node_id)
+    await rig.bench.until(lambda: not board.custom_messages._readers)
+    frontend.message(session, raw)
+    await rig.bench.until(lambda: not board.session_of(rig.alice.node_id))
 
 
 async def test_peers_have_the_traffic_that_their_frontend_reports(rig, node):

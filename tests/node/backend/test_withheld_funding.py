@@ -1,9 +1,11 @@
 """PSBTs that the node's wallet funds and signs, and PSBT opens whose transaction is withheld, published or abandoned."""
 
+import struct
 from base64 import b64decode
 
 import pytest
 import wallets
+import wallycore as wally
 from contract_kit import ELSEWHERE
 from msgspec.structs import replace
 
@@ -116,6 +118,22 @@ async def test_a_taproot_input_is_signed(rig):
     tx = await signed(rig, (await funded(rig, TxOut(SAT, ELSEWHERE)))["psbt"])
     assert [len(spend.witness) for spend in parse(tx).inputs] == [1]
     assert (await rig.ask("broadcast", tx=tx.hex()))["txid"] in mempool(rig)
+
+
+async def test_a_funded_psbt_has_previous_transactions_and_key_paths(rig):
+    answer = await funded(rig, TxOut(SAT, ELSEWHERE))
+    psbt, ours = wally.psbt_from_base64(answer["psbt"], 0), Psbt(b64decode(answer["psbt"]))
+    assert wally.tx_get_txid(wally.psbt_get_input_utxo(psbt, 0)) == ours.tx.inputs[0].txid
+    assert wally.psbt_get_output_keypaths_size(psbt, answer["change_indexes"][0]) == 1
+    fingerprint, *path = struct.unpack("<4s5I", wally.psbt_get_input_keypath(psbt, 0, 0))
+    (account,) = (
+        each for each in await rig.bench.backend.wallet.wallet_accounts() if each.address_type == "bech32"
+    )
+    child = wally.bip32_key_from_parent_path(
+        wally.bip32_key_from_base58(account.xpub), path[3:], wally.BIP32_FLAG_KEY_PUBLIC
+    )
+    assert fingerprint.hex() == account.fingerprint
+    assert ours.utxo(0).script[2:] == wally.hash160(wally.bip32_key_get_pub_key(child))
 
 
 async def test_psbts_keep_the_anchor_reserve_together(rig):

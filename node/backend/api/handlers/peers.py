@@ -111,8 +111,8 @@ class PeerHandlers(Handlers):
             await journal.stored()
         return {}
 
-    async def messages(self) -> AsyncIterator[CustomMessage | MissedMessages]:
-        return _message_lines(self._node.switchboard.custom_messages.read())
+    async def messages(self, *, even_types: bool) -> AsyncIterator[CustomMessage | MissedMessages]:
+        return _message_lines(self._node.switchboard.custom_messages.read(even_types=even_types))
 
 
 def _peer_summary(value: TrackedPeer, channels: int) -> PeerSummary:

@@ -37,6 +37,7 @@ from node.backend.chain.bitcoind.values import (
 from node.bitcoin import signed_messages
 from node.bitcoin.addresses import address_of
 from node.bitcoin.block import parse_transaction, serialize_transaction
+from node.bitcoin.psbt_editor import KeyOrigin
 from node.bitcoin.scripts import is_witness_program
 from node.bitcoin.transaction import REPLACEABLE_SEQUENCE, TxIn, TxOut
 from node.bitcoin.wallet_transaction import WalletTransaction
@@ -52,6 +53,7 @@ WALLET_ERROR = -4
 INVALID_PARAMETER = -8
 FUNDING_VERSION = 2
 DESCRIPTOR = re.compile(r"(wpkh|tr|sh\(wpkh)\(\[([0-9a-f]{8})([0-9/h']*)\](\w+)/[01]/\*\)")  # of one key
+TAPROOT_KEY = re.compile(r"tr\(\[([0-9a-f]{8})([0-9/h']+)\]([0-9a-f]{64,66})\)")
 ADDRESS_TYPES: dict[str, AddressType] = {"wpkh": "bech32", "tr": "bech32m", "sh(wpkh": "p2sh-segwit"}
 
 
@@ -268,6 +270,17 @@ class BitcoindWallet:
             if secret := signed_messages.secret_in(each["desc"], int(index), script):
                 return signed_messages.sign(secret, message)
         return None
+
+    async def key_origin(self, script: bytes, network: str) -> KeyOrigin | None:
+        address = address_of(script, network)
+        info = await self.rpc.call("getaddressinfo", address) if address else {}
+        if found := TAPROOT_KEY.match(info.get("desc", "")):  # it has no `pubkey`
+            return KeyOrigin(bytes.fromhex(found[3]), bytes.fromhex(found[1]), f"m{found[2]}")
+        if not {"pubkey", "hdmasterfingerprint"} <= info.keys() or "/" not in info.get("hdkeypath", ""):
+            return None
+        return KeyOrigin(
+            bytes.fromhex(info["pubkey"]), bytes.fromhex(info["hdmasterfingerprint"]), info["hdkeypath"]
+        )
 
     async def is_mine(self, address: str) -> bool:
         return bool((await self.rpc.call("getaddressinfo", address))["ismine"])

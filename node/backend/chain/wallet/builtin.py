@@ -25,6 +25,7 @@ from node.backend.store.journal import Journal
 from node.bitcoin import signed_messages
 from node.bitcoin.addresses import address_of, script_of
 from node.bitcoin.block import parse_transaction
+from node.bitcoin.psbt_editor import KeyOrigin
 from node.bitcoin.transaction import TxOut, parse
 from node.bitcoin.wallet_transaction import WalletTransaction
 from node.errors import DoesNotExist, Invalid, Refused
@@ -131,6 +132,12 @@ class BuiltinWallet:
     async def sign_message(self, address: str, message: bytes) -> str | None:
         path = self._addresses.paths.get(await self.script_of(address))
         return None if path is None else signed_messages.sign(self._keys.internal_secret(path), message)
+
+    async def key_origin(self, script: bytes, network: str) -> KeyOrigin | None:
+        if (path := self._addresses.paths.get(script)) is None:
+            return None
+        text = f"{self._keys.account_path(path.address_type)}/{int(path.is_change)}/{path.number}"
+        return KeyOrigin(self._keys.point(path), bytes.fromhex(self._keys.fingerprint), text)
 
     async def is_mine(self, address: str) -> bool:
         return script_of(address, self._keys.network) in self._addresses.paths

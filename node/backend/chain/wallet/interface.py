@@ -15,6 +15,7 @@ from node.backend.chain.bitcoind.chain_client import (
     WalletStatus,
     WalletTxSummary,
 )
+from node.bitcoin.psbt_editor import KeyOrigin
 from node.bitcoin.transaction import TxOut
 from node.bitcoin.wallet_transaction import WalletTransaction
 
@@ -102,6 +103,10 @@ class OnChainWallet(Protocol):
 
     async def sign_message(self, address: str, message: bytes) -> str | None:
         """A "Bitcoin Signed Message"; None unless the wallet has the address's key. Raises Refused."""
+        ...
+
+    async def key_origin(self, script: bytes, network: str) -> KeyOrigin | None:
+        """None unless the script is of one key that the wallet has derived."""
         ...
 
     async def is_mine(self, address: str) -> bool: ...

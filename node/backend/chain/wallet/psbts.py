@@ -13,9 +13,11 @@ from node.backend.chain.wallet.manual_spends import ManualSpends
 from node.backend.channels.batch import FundingTxOptions
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.psbt import is_segwit
-from node.bitcoin.psbt_editor import Psbt
+from node.bitcoin.psbt_editor import Psbt, is_taproot
 from node.bitcoin.transaction import Transaction, TxOut, parse
 from node.errors import Invalid, Refused
+
+MAX_PREVIOUS_TX_BYTES = 100_000  # of one PSBT, which must fit the request that signs it
 
 
 class PsbtFunding(NamedTuple):
@@ -56,7 +58,25 @@ class WalletPsbts:
             if requested[output] < 0:
                 psbt.add_output(output, index)
                 change_indexes.append(index)
+        await self._describe_for_others(psbt, change_indexes)
         return PsbtFunding(change_indexes, made.fee_sat, until_s)
+
+    async def _describe_for_others(self, psbt: Psbt, change_indexes: list[int]) -> None:
+        """Add previous transactions and key paths, for programs that merge or check PSBTs."""
+        tx, wallet, network = psbt.tx, self._wallets.current, self._wallets.network
+        parents = await wallet.raw_wallet_transactions({spend.txid: None for spend in tx.inputs})
+        room_bytes = MAX_PREVIOUS_TX_BYTES
+        for index, spend in enumerate(tx.inputs):
+            utxo, parent = psbt.utxo(index), parents.get(spend.txid)
+            assert utxo is not None, "every input is described"
+            if parent and len(parent) <= room_bytes and not is_taproot(utxo.script):
+                psbt.add_previous_tx(index, parent)
+                room_bytes -= len(parent)
+            if origin := await wallet.key_origin(utxo.script, network):
+                psbt.add_input_origin(index, utxo.script, origin)
+        for index in change_indexes:
+            if origin := await wallet.key_origin(script := tx.outputs[index].script, network):
+                psbt.add_change_origin(index, script, origin)
 
     async def sign(self, psbt: Psbt, holder: str, for_s: int) -> list[int]:
         """Sign the wallet's inputs, and return their indexes. Raises Refused.

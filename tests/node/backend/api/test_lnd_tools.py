@@ -187,3 +187,23 @@ async def test_the_relay_feerate_is_not_below_lnds_floor(rig, lnd, monkeypatch):
     await rig.blocks()
     assert (await rig.ask("feerate", blocks=6))["least_per_kw"] == 28
     assert (await lnd("walletrpc.WalletKit/EstimateFee", conf_target=6)).min_relay_fee_sat_per_kw == 253
+
+
+@pytest.mark.parametrize("refused", [{"time_lock_delta": 40}, {"time_lock_delta": 3_000}])
+async def test_a_policy_that_only_lnd_would_take_fails_the_call(rig, lnd, refused):
+    await rig.bench.open_from(rig.alice)
+    before = await lnd("FeeReport")
+    with pytest.raises(LndError, match="cltv_delta"):
+        await lnd("UpdateChannelPolicy", fee_rate_ppm=900, **{"global": True}, **refused)
+    assert await lnd("FeeReport") == before
+
+
+async def test_outputs_may_hold_data_or_repeat_a_script(rig, lnd):
+    with pytest.raises(LndError, match="scriptpubkey"):
+        await lnd("SendOutputs", sat_per_kw=1_000, outputs=[{"value": 9_000, "pk_script": b"\x52\x53"}])
+    assert not (await lnd("ListLeases")).locked_utxos
+    wanted = [(0, b"\x6a\x02hi"), (20_000, ELSEWHERE), (30_000, ELSEWHERE)]
+    outputs = [{"value": sat, "pk_script": script} for sat, script in wanted]
+    sent = parse((await lnd("SendOutputs", sat_per_kw=1_000, outputs=outputs)).raw_tx)
+    assert set(wanted) < {(each.sat, each.script) for each in sent.outputs}
+    assert len(rig.ledger.rpc("getrawmempool")) == 1

@@ -134,6 +134,19 @@ async def test_a_keysend_keeps_its_custom_records(rig, lnd):
     assert htlc.custom_records[MESSAGE_RECORD] == b"thank you"
 
 
+async def test_an_invoice_is_paid_with_an_even_custom_record(rig, lnd):
+    await rig.bench.open_from(rig.alice)
+    made = await rig.ask("invoice", amount_msat=AMOUNT_MSAT, preimage=PREIMAGE.hex())
+    data = PaymentData(bolt11.decode(made["bolt11"]).payment_secret, AMOUNT_MSAT)
+    offer(
+        rig, rig.alice, {"amt_to_forward": AMOUNT_MSAT, "payment_data": data}, 50, [(MESSAGE_RECORD, b"hi")]
+    )
+    await rig.bench.settle()
+    assert rig.alice.told(fx.HtlcFulfilled)
+    (htlc,) = (await lnd(invoices.lookup_invoice, ln.PaymentHash(r_hash=HASH))).htlcs
+    assert htlc.custom_records[MESSAGE_RECORD] == b"hi"
+
+
 async def test_a_keysend_with_22_blocks_closes_late_and_is_claimed_if_the_peer_stalls(rig):
     alice = rig.alice
     await rig.bench.open_from(alice)
