@@ -191,6 +191,7 @@ async def test_the_relay_feerate_is_not_below_lnds_floor(rig, lnd, monkeypatch):
 
 @pytest.mark.parametrize("refused", [{"time_lock_delta": 40}, {"time_lock_delta": 3_000}])
 async def test_a_policy_that_only_lnd_would_take_fails_the_call(rig, lnd, refused):
+    await rig.meet(rig.alice)
     await rig.bench.open_from(rig.alice)
     before = await lnd("FeeReport")
     with pytest.raises(LndError, match="cltv_delta"):
