@@ -54,6 +54,7 @@ class PeerBootstrap:
         self._config = config
         self._graph = graph
         self.is_public_chain = False
+        self.is_public_address: Callable[[str], object] = public_descriptor
         self.failure = ""  # why the seeds gave no peer, or are not asked
         self._alone_since_s: float | None = None
         self._queries: list[SeedQuery] = []
@@ -151,7 +152,7 @@ class PeerBootstrap:
         return [
             address
             for address in (join_address(*each) for each in announced)
-            if (kind_of(address) == "onion" or public_descriptor(address))
+            if (kind_of(address) == "onion" or self.is_public_address(address))
             and is_reached(board.links.values(), address, board.dialling)
         ]
 
@@ -191,7 +192,7 @@ class PeerBootstrap:
     def _may_dial(self, node_id: NodeId, address: str) -> bool:
         """security: only a seed that the operator has named may send us into a private network."""
         board = self._switchboard
-        is_allowed = bool(self._config().bootstrap.seeds or public_descriptor(address))
+        is_allowed = bool(self._config().bootstrap.seeds or self.is_public_address(address))
         return (
             node_id != self._node_id
             and is_allowed

@@ -1,9 +1,7 @@
 """Children of a fork server behave as any other child process."""
 
 import asyncio
-import os
-import socket
-import stat
+import gc
 from contextlib import closing
 
 import psutil
@@ -45,14 +43,16 @@ async def test_children_outlive_their_server_but_not_their_client(server, tmp_pa
     await until(lambda: not one.is_up and not two.is_up)
 
 
-async def test_passed_sockets_stay_open_until_the_server_answers_or_ends(server, tmp_path, monkeypatch):
-    passed, send_fds = [], socket.send_fds
-    monkeypatch.setattr(socket, "send_fds", lambda *given: (passed.extend(given[2]), send_fds(*given)))
+async def test_passed_sockets_stay_open_until_the_server_answers_or_ends(server, tmp_path):
+    def sockets():
+        return {each.fd for each in psutil.Process().net_connections("unix")}
+
     with closing(server):
         (process := psutil.Process(server.pid)).suspend()
+        gc.collect()
+        before = sockets()
         starting = asyncio.create_task(ForkedChild("one", server, tmp_path, "forked_program:main", 0).start())
-        await until(lambda: passed)
-        assert all(stat.S_ISSOCK(os.fstat(each).st_mode) for each in passed)
+        await until(lambda: len(sockets() - before) >= 4, what="both ends of both pairs are open")
         process.kill()
         with pytest.raises(ProcessFailed, match="the fork server has ended"):
             await starting

@@ -128,9 +128,11 @@ async def test_a_new_node_finds_its_peers_and_says_why_it_cannot(start):
         assert not bootstrap.failure
 
 
-async def round_on_a_public_chain(node):
+async def round_on_a_public_chain(node, passes_for_public=True):
     bootstrap = node.backend.bootstrap
     bootstrap.is_public_chain = True
+    if passes_for_public:
+        bootstrap.is_public_address = lambda address: address.startswith(HOST)
     await until(lambda: bootstrap.on_tick() or bootstrap._next_s > bootstrap._runtime.monotonic())
 
 
@@ -140,9 +142,6 @@ async def test_after_a_failed_or_empty_answer_the_seeds_own_server_gives_a_peer(
     async with DnsSeed({}) as resolver, DnsSeed(listed) as own:
         resolver.rcode = rcode
         monkeypatch.setitem(seeds.PUBLIC_SEEDS, "regtest", (seeds.DnsSeed(DOMAIN, own.address),))
-        monkeypatch.setattr(
-            "node.backend.peers.bootstrap.public_descriptor", bool
-        )  # loopback passes for public
         node, _ = await start("node", bootstrap=BootstrapConfig(dns_server=resolver.address))
         await round_on_a_public_chain(node)
     assert [label_of(peer["node_id"]) for peer in await node.commands.peers()] == list(listed)
@@ -155,13 +154,11 @@ async def test_the_stored_graph_comes_before_the_seeds(start, passes_for_public,
     peer, listed = await start("peer")
     async with DnsSeed({}) as resolver:
         monkeypatch.setitem(seeds.PUBLIC_SEEDS, "regtest", (seeds.DnsSeed(DOMAIN),))
-        if passes_for_public:
-            monkeypatch.setattr("node.backend.peers.bootstrap.public_descriptor", bool)
         node, _ = await start("node", bootstrap=BootstrapConfig(dns_server=resolver.address, min_peers=1))
         pen, port = Pen(), int(listed.popitem()[1].split(":")[1])
         pen.node = lambda name: peer.backend.node_id if name == "peer" else Pen().node(name)
         node.backend.graph.add_channel(pen.channel(1, "peer", "other"), 1_000)
         node.backend.graph.add_node(pen.announce("peer", addresses=encode_address(HOST, port)))
-        await round_on_a_public_chain(node)
+        await round_on_a_public_chain(node, passes_for_public)
     assert len(await node.commands.peers()) == passes_for_public
     assert bool(resolver.asked) != passes_for_public
