@@ -1,8 +1,8 @@
 """Runs the node's own payment code (state machine, pathfinding, onions) on the benchmark's network."""
 
 from collections import deque
-from collections.abc import Iterable
 from math import inf
+from types import SimpleNamespace
 from typing import TypeVar, cast
 
 from msgspec.structs import replace
@@ -11,7 +11,7 @@ from lnsim.commands.bench.measure import cpu_s
 from lnsim.commands.bench.payments.network import FIRST_ID, BenchmarkGraph
 from lnsim.commands.bench.payments.oracle import FINAL_EXPIRY_DELTA, MAX_PARTS, SimulatedNetwork
 from node.backend.channels.channels import ChannelRegistry
-from node.backend.payments.pathfinding import RouteFinder
+from node.backend.payments.pathfinding import CHANNEL_US, ChannelTest, RouteFinder
 from node.backend.payments.searches import SLICE_US
 from node.crypto.failures import build_failure, wrap_failure
 from node.crypto.hashes import sha256
@@ -36,7 +36,8 @@ class NodeSender(RouteFinder):
     def __init__(self, network: BenchmarkGraph) -> None:
         graph, self._ids = network.gossip()
         self._now_s = 0.0
-        super().__init__(graph, cast(ChannelRegistry, None), PAYER, lambda: self._now_s)
+        no_channels = cast(ChannelRegistry, SimpleNamespace(by_id={}, of_peer=lambda _: []))
+        super().__init__(graph, no_channels, PAYER, lambda: self._now_s)
         self.slices_s: list[float] = []  # the CPU time between two turns of the event loop
         self._oracle: SimulatedNetwork
         self._payment: send.OutgoingPayment
@@ -82,12 +83,10 @@ class NodeSender(RouteFinder):
             send.OutgoingPhase.SETTLED if oracle.is_paid else send.OutgoingPhase.FAILED
         )
 
-    def _local_channels(self, wanted: tuple[int, ...], last: set[int]) -> Iterable[LocalChannel]:
+    def _usable(self, is_wanted: ChannelTest) -> Work[list[LocalChannel]]:
         balances = self._oracle.local_msat.items()
+        yield CHANNEL_US * len(balances)
         return [LocalChannel(self._ids[peer], FIRST_ALIAS + peer, has_msat) for peer, has_msat in balances]
-
-    def _offline(self) -> set[NodeId]:
-        return set()
 
     def _fail(self, part_id: int, hop: int, failure: bolt4.FailureMessage) -> None:
         secrets = self._part(part_id).shared_secrets
