@@ -18,8 +18,8 @@ OF_LIGHT_PEERS = (
 
 def missing_peers(scenario: Scenario, connected: Mapping[str, int]) -> Iterator[str]:
     """The groups of light peers that did not all connect, unless an expectation says how many should."""
-    for group, count in connected.items():
-        declared, metric = scenario.topology.peers[group].count, f"swarm.{group}.ready"
+    for group, spec in scenario.topology.peers.items():
+        declared, count, metric = spec.count, connected.get(group, spec.count), f"swarm.{group}.ready"
         if count < declared and not _expects(scenario, metric):
             yield (
                 f"{count:,} of the {declared:,} light peers of {group} connected; raise the connection limits "

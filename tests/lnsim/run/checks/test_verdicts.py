@@ -61,6 +61,11 @@ def test_peers_that_were_turned_away_fail_the_run_in_every_output():
     assert json.loads(outputs.to_json(result))["verdict"] == "failed"
 
 
+def test_misbehaving_connections_are_no_declared_group():
+    rude = Scenario(duration_s=1, workloads=(wl.Rude(ways=("garbage",)),))
+    assert run_world(rude, 1, ORIGIN, QuietDisplay()).holds
+
+
 def test_a_scenario_can_expect_a_connection_limit():
     assert idle(3, "swarm.idle.ready.max <= 2").holds
 
