@@ -25,6 +25,7 @@ from node.channel.limits import max_write_off_msat
 from node.channel.model import (
     ENDED,
     OPENING,
+    UPDATING,
     Channel,
     ChannelLifecycle,
     FulfillResolution,
@@ -305,6 +306,19 @@ def _block_when_open(
         or negotiation_timeout_reason(ch, policy)
     )
     return force_close(ch, keys, due) if due else drop_unsigned(ch)
+
+
+def close_before_deadline(
+    ch: Channel, deadline_heights: tuple[int, ...], keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
+    """End the wait after a start if it would lose an HTLC that a force close can still save."""
+    is_urgent = any(height - ch.height in deadlines.URGENT_CLOSE_BLOCKS for height in deadline_heights)
+    is_waiting = ch.phase in UPDATING and ch.is_broadcast_unsafe and not ch.restart.is_old_copy
+    if not (is_urgent and is_waiting and htlc_deadline_reason(ch, policy)):
+        return ch, ()
+    return _block_when_open(
+        replace(ch, restart=replace(ch.restart, grace_until_height=ch.height)), keys, policy
+    )
 
 
 def _is_never_funded(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:

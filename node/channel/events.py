@@ -300,6 +300,12 @@ class NodeStarted(Struct, frozen=True):
     height: int
 
 
+class ClaimDeadlines(Struct, frozen=True):
+    """A block or more after a start: the heights at which the channel's HTLCs are lost unless we have claimed them."""
+
+    heights: tuple[int, ...]
+
+
 class NewBlock(Struct, frozen=True):
     """The chain's newest height. Also the third event of every channel after a restart."""
 
@@ -367,6 +373,7 @@ ChannelInput = (
     | FundingRecovered
     | SharedTxDoubleSpent
     | NodeStarted
+    | ClaimDeadlines
     | SpliceCommand
     | WalletEvent
     | ChainEvent

@@ -174,6 +174,8 @@ def _step(
             return restored(ch)
         case events.NodeStarted(height):
             return started(ch, height)
+        case events.ClaimDeadlines(heights):
+            return chain.close_before_deadline(ch, heights, keys, policy)
         case events.SessionHeld():
             return held(ch)
         case events.SessionAdopted():

@@ -19,6 +19,7 @@ from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.channel import effects as fx
 from node.channel import events as ev
+from node.channel.deadlines import DOUBT_BLOCKS
 from node.channel.model import (
     ENDED,
     UPDATING,
@@ -142,7 +143,7 @@ class HtlcSwitch:
         self.intercepted: Collection[HtlcKey] = ()
         self.refuses_new = False  # in maintenance
         self._is_expected = is_expected
-        self.height = 0
+        self.height = self._start_height = 0
         self._chain = chain
         self.resting = False  # the backend is stopping: received HTLCs are not processed
 
@@ -185,6 +186,7 @@ class HtlcSwitch:
 
     def resume(self) -> None:
         """Replay stored preimages after a restart. Call it after the channels have resumed."""
+        self._start_height = self.height
         self.forwards.resume()
         for record in self._channels.closing.values():  # a crash may have interrupted a payment's correction
             for htlc_id in record.channel.given_up:
@@ -231,10 +233,24 @@ class HtlcSwitch:
 
     def caught_up(self, unread: Collection[object]) -> None:
         """Act once all blocks are scanned for closes and preimages, except for the channels in `unread`."""
+        if 0 < self.height - self._start_height < DOUBT_BLOCKS:
+            self._report_deadlines(unread)
         self.forwards.fail_stuck(self.height, unread)
         for record in list(self._channels.closing.values()):
             if record.channel.channel_id not in unread:
                 self.payee.follow_claims(record)
+
+    def _report_deadlines(self, unread: Collection[object]) -> None:
+        """To the channels that still wait for channel_reestablish. They do not know when a forward expires upstream."""
+        for channel_id, record in list(self._channels.by_id.items()):
+            ch = record.channel
+            if (ch.offered or ch.received) and ch.is_broadcast_unsafe and channel_id not in unread:
+                circuits = (self.circuits.get(HtlcKey(channel_id, True, htlc_id)) for htlc_id in ch.offered)
+                heights = [each.cltv_expiry_in for each in circuits if each and each.preimage is None]
+                heights += [
+                    h.cltv_expiry for h in ch.received.values() if isinstance(h.resolution, FulfillResolution)
+                ]
+                self._channels.apply_all([record], ev.ClaimDeadlines(tuple(heights)))
 
     # received HTLCs
 
