@@ -23,6 +23,7 @@ from node.peer.routing import ONION_MESSAGE, MessageDestination, is_custom, is_l
 from node.peer.session import PeerSession
 from node.peer.transport import NoiseTransport
 from node.runtime import logs
+from node.runtime.runtime import limit_unsent
 from node.runtime.token_bucket import TokenBucket
 from node.wire.addresses import public_descriptor
 from node.wire.bolt1 import Init, PeerStorage
@@ -32,8 +33,9 @@ from node.wire.codec import encode
 CHANNEL_UPDATE = ChannelUpdate.number.to_bytes(2, "big")
 START_BATCH, BATCH_SIZE_FIELD, MAX_BATCHED_MESSAGES = (127).to_bytes(2, "big"), slice(34, 36), 20
 PEER_STORAGE = PeerStorage.number.to_bytes(2, "big")
-WRITE_HIGH_BYTES = 256 * 1024
-STRANGERS_WRITE_HIGH_BYTES = 64 * 1024  # memory that a stranger who does not read can hold, plus one slice
+# No more gossip is written above this, and the kernel takes as much again. Any other message waits behind
+# those two and one slice at most.
+WRITE_HIGH_BYTES = 64 * 1024
 
 log = logs.get("connection")
 
@@ -125,7 +127,8 @@ class PeerConnection(asyncio.Protocol):
         peername = transport.get_extra_info("peername")
         if not self.address and isinstance(peername, tuple):
             self.address = join_address(str(peername[0]), int(peername[1]))
-        self._socket.set_write_buffer_limits(high=STRANGERS_WRITE_HIGH_BYTES)
+        self._socket.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
+        limit_unsent(transport, WRITE_HIGH_BYTES)
         if cause := self._frontend.opened(self):
             self.close(cause)
         elif self._out:
@@ -351,8 +354,6 @@ class PeerConnection(asyncio.Protocol):
             self.hand_over(raw)
         self.release(PauseReason.STRANGER)
         self.release(PauseReason.GOSSIP)
-        if self._socket is not None:
-            self._socket.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
 
     def relay(self, raw: bytes) -> None:
         """Queue a message of the backend. BOLT 2: no gossip or ping may come between those of a batch."""

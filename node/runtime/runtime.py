@@ -9,9 +9,11 @@ import asyncio
 import errno
 import random
 import secrets
+import socket
 import ssl
 import time
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, Protocol, TypeVar
 
 from node.config.addresses import join_address, split_address
@@ -225,3 +227,12 @@ class _SocketListener:
 
     def close(self) -> None:
         self._server.close()
+
+
+def limit_unsent(transport: asyncio.BaseTransport, most_bytes: int) -> None:
+    """Limit what the kernel queues unsent, by default megabytes. Unlike SO_SNDBUF, this leaves TCP's window alone."""
+    connected, option = transport.get_extra_info("socket"), getattr(socket, "TCP_NOTSENT_LOWAT", None)
+    if connected is None or option is None:
+        return
+    with suppress(OSError):  # not TCP, or closed already
+        connected.setsockopt(socket.IPPROTO_TCP, option, most_bytes)

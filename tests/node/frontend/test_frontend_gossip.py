@@ -1,5 +1,7 @@
 """BOLT 7 at the frontend, between real peers and a backend whose verdicts the test gives."""
 
+import socket
+
 import pytest
 from msgspec.structs import replace
 from noise_client import FEATURES, INIT, Site
@@ -369,3 +371,16 @@ async def test_gossip_that_comes_in_the_next_backends_snapshot_is_relayed_once(l
     for delta in small:
         await ann.gets(message_of(delta))
     assert len(await ann.of_type(258)) == sum(isinstance(each, ChannelUpdated) for each in small)
+
+
+async def test_little_gossip_is_queued_ahead_of_other_messages_for_a_slow_reader(site: Site):
+    frontend = await site.open()
+    client, ready = await site.friend("ann")
+    client.transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 65_536)
+    client.transport.pause_reading()
+    connection = frontend.connections[ready.session]
+    while connection.writable:  # as replies and rebroadcasts do
+        connection.write([b"\xff\xff" + bytes(10_000)])
+    assert connection.bytes_out < 500_000
+    client.transport.resume_reading()
+    await client.pinged()
