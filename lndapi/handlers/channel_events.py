@@ -26,6 +26,7 @@ class ChannelSnapshot(NamedTuple):
     point: str
     stage: ChannelStage
     is_active: bool
+    is_closed: bool = False
 
 
 UNSEEN = ChannelSnapshot("", ChannelStage.UNFUNDED, is_active=False)
@@ -68,7 +69,11 @@ async def channel_events(node: HandlerContext) -> AsyncGenerator[Update]:
 
 
 def _seen(view: ChannelDetails) -> ChannelSnapshot:
-    return ChannelSnapshot(view["funding_outpoint"] or "", stages.stage(view), view["usable"])
+    stage, close = stages.stage(view), view["close"]
+    # LND reports a cooperative close at its first confirmation, although it lists it as pending for longer
+    is_mined = close is not None and close["kind"] == "mutual" and close["depth"] > 0
+    is_closed = is_mined or stage >= ChannelStage.FORCE_CLOSING
+    return ChannelSnapshot(view["funding_outpoint"] or "", stage, view["usable"], is_closed)
 
 
 def _concerned(event: EventLine, known: dict[str, dict[str, ChannelSnapshot]]) -> list[str]:
@@ -128,7 +133,7 @@ def _changes(before: ChannelSnapshot, view: ChannelDetails) -> Iterator[Update]:
         yield Update(type=Update.ACTIVE_CHANNEL, active_channel=point)
     if before.is_active and not now.is_active:
         yield Update(type=Update.INACTIVE_CHANNEL, inactive_channel=point)
-    if ChannelStage.FORCE_CLOSING in passed:
+    if now.is_closed and not before.is_closed:
         yield Update(type=Update.CLOSED_CHANNEL, closed_channel=summary(view))
     if ChannelStage.CLOSED in passed:
         yield Update(type=Update.FULLY_RESOLVED_CHANNEL, fully_resolved_channel=point)

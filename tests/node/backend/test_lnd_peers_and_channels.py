@@ -169,6 +169,25 @@ async def test_a_channel_is_followed_from_its_funding_to_its_last_sweep(rig, nod
     assert (closed.chan_id, closed.close_type) == (opened.chan_id, closed.REMOTE_FORCE_CLOSE)
 
 
+async def test_a_cooperative_close_is_reported_once_at_its_first_confirmation(rig, node, monkeypatch):
+    monkeypatch.setattr(channel_events, "LOOK_S", 0.01)
+    await rig.bench.open_from(rig.alice)
+    async with aclosing(channel_events.channel_events(node)) as updates:
+        first = asyncio.ensure_future(anext(updates))
+        await rig.bench.until(lambda: "channeldetails" in node.ask.answered)
+        await done(rig, rig.bench.backend.commands.close(channel_id=rig.alice.channel.channel_id.hex()))
+        assert (await done(rig, first)).type == Update.INACTIVE_CHANNEL
+        await rig.bench.until(lambda: rig.ledger.rpc("getrawmempool"))
+        await rig.blocks(1)
+        closed = (await done(rig, anext(updates))).closed_channel
+        assert (closed.close_type, closed.close_height) == (
+            closed.COOPERATIVE_CLOSE,
+            rig.ledger.rpc("getblockcount"),
+        )
+        await rig.blocks(3)
+        assert (await done(rig, anext(updates))).type == Update.FULLY_RESOLVED_CHANNEL
+
+
 @pytest.mark.parametrize(
     ("asked", "set_msat", "expected"),
     [
