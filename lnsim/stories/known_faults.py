@@ -75,6 +75,13 @@ KNOWN_FAULTS = (
         "it finds a spliced channel twice among an invoice's route hints, and logs that as broken",
     ),
     KnownFault(
+        "cln",
+        (LOGGED_ERROR, HANGUP),
+        r"(?s)peer_out WIRE_(UPDATE_|COMMITMENT_SIGNED)((?!peer_in WIRE_(UPDATE_|COMMITMENT_SIGNED)).)*"
+        r"STFU but you still have updates pending",
+        "it takes its own pending updates for the peer's, and hangs up at an `stfu` that crosses them",
+    ),
+    KnownFault(
         "eclair",
         (LOGGED_ERROR,),
         r"cannot do splice: insufficient funds",

@@ -8,12 +8,12 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from lnsim.chain.chain_control import over_rpc
+from lnsim.chain.chain_control import ChainControl, over_rpc
 from lnsim.peers.foreign.bitcoind import BitcoindProcess
 from lnsim.peers.foreign.driver import COINS, NodeDriver, require
 from lnsim.peers.foreign.external_nodes import bitcoind_of, fund_wallets, start_node
 from lnsim.peers.hub import NodeUnderTest
-from lnsim.process.api_client import CallFailed
+from lnsim.process.api_client import CallFailed, ChainRpcClient
 from lnsim.process.ports import LOOPBACK
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.stories.implementations import IMPLEMENTATIONS, OURS
@@ -145,3 +145,22 @@ class StoryNetwork:
         for side, driver in self.drivers.items():
             with suppress(FileNotFoundError):  # it never started
                 shutil.copy(self._log(side), directory / f"{driver.name}.log")
+
+
+async def reorg(rpc: ChainRpcClient, chain: ChainControl, depth: int, *, empty: bool) -> None:
+    """A reorg that loses no transaction.
+
+    `invalidateblock` evicts those whose locktime is a lost height, which a switch to a longer chain does not. Core
+    Lightning's fundings have such a locktime, and it broadcasts them again only when it starts.
+    """
+    height, txs = await chain.height(), list[str]()
+    for lost_height in range(height - depth + 1, height + 1):
+        block = await rpc.call("getblock", await rpc.call("getblockhash", lost_height), 2)
+        txs += [tx["hex"] for tx in block["tx"][1:]]
+    for txid in await rpc.call("getrawmempool"):
+        with suppress(CallFailed):  # replaced meanwhile
+            txs.append(await chain.transaction(txid))
+    await chain.reorg(depth, empty=empty)
+    for tx in txs * 2:  # a child may come before its parent
+        with suppress(CallFailed):  # mined again, or replaced
+            await rpc.call("sendrawtransaction", tx)

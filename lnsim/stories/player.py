@@ -21,7 +21,7 @@ from lnsim.stories.fundings import FundingFollower
 from lnsim.stories.implementations import IMPLEMENTATIONS
 from lnsim.stories.known_faults import known_fault
 from lnsim.stories.model import Step, Story, other
-from lnsim.stories.network import POLL_S, StoryNetwork
+from lnsim.stories.network import POLL_S, StoryNetwork, reorg
 from lnsim.stories.payments import StoryPayments, Unpaid, descending_sat
 from lnsim.stories.proxies import FIRST_FEERATE_PER_KW
 from node.errors import Refused
@@ -233,7 +233,7 @@ class StoryPlayer:
                 await self._confirm()
             case m.ReorgStep():
                 await self._before_blocks(1)
-                await network.chain.reorg(step.depth, empty=step.empty)
+                await reorg(network.rpc, network.chain, step.depth, empty=step.empty)
             case m.CutStep() | m.StallStep():
                 await network.proxy.stall(step.for_s, then_cut=isinstance(step, m.CutStep))
             case m.PauseStep():

@@ -1,5 +1,6 @@
 """Shrinks a failing story: fewer steps, fewer options, milder steps."""
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 
 from msgspec.structs import replace
@@ -7,17 +8,20 @@ from msgspec.structs import replace
 from lnsim.stories import model as m
 from lnsim.stories.model import Step, Story
 
+MAX_SHRINK_S = 600.0  # no further run begins after this; a failing one waits minutes for its timeouts
+
 
 async def shrink(
     story: Story, failing_part: Callable[[Story], Awaitable[Story | None]], max_runs: int
 ) -> Story:
     """The smallest story found. `failing_part` plays one, and returns it up to the step at which it fails alike."""
-    tried = {story}
+    tried, now = {story}, asyncio.get_running_loop().time
+    until_s = now() + MAX_SHRINK_S
     while True:
         for candidate in _smaller(story):
             if candidate in tried:
                 continue
-            if len(tried) > max_runs:
+            if len(tried) > max_runs or now() >= until_s:
                 return story
             tried.add(candidate)
             if (failing := await failing_part(candidate)) is not None:

@@ -1,19 +1,26 @@
 """Drawing, saving, loading and shrinking stories. No process is started."""
 
+import time
 from itertools import product
 from typing import get_args
 
 import pytest
 from msgspec.structs import replace
+from town import elapse
 from typer.testing import CliRunner
 
+from lnsim.chain.chain_control import over_rpc
+from lnsim.chain.server import ChainServer, ChainServerOptions
 from lnsim.commands.cli import build
+from lnsim.process.api_client import ChainRpcClient
+from lnsim.stages.world.loop import run
 from lnsim.stories import model as m
 from lnsim.stories.checks import HANGUP, PAYMENTS
 from lnsim.stories.draw import draw_story
 from lnsim.stories.implementations import IMPLEMENTATIONS, OURS
 from lnsim.stories.known_faults import known_fault
-from lnsim.stories.shrink import shrink
+from lnsim.stories.network import reorg
+from lnsim.stories.shrink import MAX_SHRINK_S, shrink
 from node.errors import Invalid
 
 CAST = "a: {implementation: lnnode}\nb: {implementation: lnd}\n"
@@ -134,3 +141,37 @@ def test_only_a_message_between_a_tx_abort_and_its_echo_counts_as_dropped():
     assert "drops the messages" in known_fault("cln", HANGUP, own + abort + revocation + echo)
     assert known_fault("cln", HANGUP, own + abort + echo + revocation) == ""
     assert known_fault("cln", HANGUP, echo + abort + revocation) == ""  # it was the one to echo
+
+
+def test_a_refused_stfu_is_the_peers_fault_only_if_its_own_update_was_pending():
+    own, ours = "peer_out WIRE_UPDATE_ADD_HTLC\n", "peer_in WIRE_UPDATE_ADD_HTLC\n"
+    refusal = "peer_in WIRE_STFU\nSTFU but you still have updates pending?"
+    assert "crosses" in known_fault("cln", HANGUP, own + refusal)
+    assert known_fault("cln", HANGUP, own + ours + refusal) == ""
+
+
+def test_shrinking_ends_at_its_time_limit():
+    played = []
+
+    async def failing_part(candidate):
+        played.append(candidate)
+        await elapse(0.4 * MAX_SHRINK_S)
+
+    run(shrink(draw_story(OURS, "cln", 1), failing_part, 100))
+    assert len(played) == 3
+
+
+@pytest.mark.parametrize("confirmations", [0, 1])
+async def test_a_reorg_keeps_a_transaction_whose_locktime_is_a_lost_height(confirmations):
+    async with ChainServer(time.time, ChainServerOptions(user="u", password="p", zmq_port=None)) as server:
+        login = server.endpoint.rpc_url, "u", "p"
+        rpc, chain = ChainRpcClient(*login), over_rpc(*login)
+        address = await rpc.call("getnewaddress")
+        await rpc.call("generatetoaddress", 3, address)
+        unfunded = await rpc.call("createrawtransaction", [], [{address: 0.01}], await chain.height())
+        funded = await rpc.call("fundrawtransaction", unfunded)
+        signed = await rpc.call("signrawtransactionwithwallet", funded["hex"])
+        txid = await rpc.call("sendrawtransaction", signed["hex"])
+        await rpc.call("generatetoaddress", confirmations, address)
+        await reorg(rpc, chain, 1 + confirmations, empty=True)
+        assert await rpc.call("getrawmempool") == [txid]
