@@ -65,6 +65,7 @@ class LossyNode(ClusterNode):
         self.is_cut = False
         self._step: Step | None = None
         self._seen = 0
+        self._lost_senders = (US, THEM)
         self._dead_sessions: set[int] = set()
         self._servers: list[asyncio.Server] = []
         self._relays: list[Relay] = []
@@ -98,9 +99,10 @@ class LossyNode(ClusterNode):
         port = self._servers[-1].sockets[0].getsockname()[1]
         await self.connect(node_id=peer.node_id, address=f"{HOST}:{port}")
 
-    def lose_at(self, step: Step) -> None:
+    def lose_at(self, step: Step, *, is_one_way: bool = False) -> None:
         """That message does not arrive, nor does any later one of its connection; then `lost` is set."""
         self._step, self._seen = step, 0
+        self._lost_senders = (step.sender,) if is_one_way else (US, THEM)
         self.lost.clear()
 
     def cut(self) -> None:
@@ -131,7 +133,7 @@ class LossyNode(ClusterNode):
                 self._dead_sessions.add(session)
                 self.lost.set()
         self.messages.add((sender, type(message).__name__))
-        is_lost = session in self._dead_sessions
+        is_lost = session in self._dead_sessions and sender in self._lost_senders
         print(f"{time.strftime('%X')} session {session}, {sender}: {_summary(message)}{' (lost)' * is_lost}")
         return body[: -len(raw)] + IGNORED + raw[2:] if is_lost else body
 
