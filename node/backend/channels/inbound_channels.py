@@ -3,9 +3,11 @@
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from node.backend.channels.channels import ChannelRecord
+from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel.availability import Availability
+from node.gossip.graph import NetworkGraph
 from node.payment.invoice_fields import Bolt11RouteHintHop
+from node.wire.ids import NodeId
 
 MAX_NAMED = 8  # channels that one invoice needs for its amount: as many as a payment has parts by default
 SPARE = 2  # times the amount is named, since the payer may not get through to every peer
@@ -60,3 +62,27 @@ def without_dead_ends(channels: list[InboundChannel], amount_msat: int) -> list[
     reachable = [channel for channel in channels if not channel.is_dead_end]
     has_room = sum(channel.receivable_msat for channel in reachable) >= max(1, amount_msat)
     return reachable if has_room else channels
+
+
+def is_dead_end(graph: NetworkGraph, channels: ChannelRegistry, peer: NodeId) -> bool:
+    """Whether the graph shows no way to the peer, except through us."""
+    if (node := graph.nodes.get(peer)) is None:
+        return True
+    shared = (record.channel.short_channel_id for record in channels.of_peer(peer))
+    return node.channels <= sum(short_channel_id in graph.channels for short_channel_id in shared)
+
+
+def is_reached_only_privately(graph: NetworkGraph, channels: ChannelRegistry) -> bool:
+    """Whether all our announced channels are with dead ends, and an unannounced one is not.
+
+    Anybody can open an announced channel to us, so having one does not mean that payers find a way.
+    """
+    has_private_way = False
+    for record in channels.by_id.values():
+        if channels.availability(record) is not Availability.GONE and not is_dead_end(
+            graph, channels, record.node_id
+        ):
+            if record.channel.announcement.remote_signatures is not None:
+                return False
+            has_private_way = True
+    return has_private_way

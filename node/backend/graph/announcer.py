@@ -201,7 +201,10 @@ class Announcer:
     def route_hints(self, amount_msat: int | None = None) -> tuple[tuple[Bolt11RouteHintHop, ...], ...]:
         """How to reach us while no announced channel is usable. A public one is announced after six blocks."""
         records = [r for r in self._channels.by_id.values() if not self._is_gone(r)]
-        if announced := [r for r in records if r.channel.announcement.remote_signatures is not None]:
+        announced = [r for r in records if r.channel.announcement.remote_signatures is not None]
+        if announced and inbound_channels.is_reached_only_privately(self._keeper.graph, self._channels):
+            records = [r for r in records if r.node_id in self._keeper.graph.nodes]  # no private customers
+        elif announced:
             if any(record.channel.is_usable for record in announced):
                 return ()
             # payers find the announced ones, and a restart must not reveal all the others
@@ -218,20 +221,13 @@ class Announcer:
                 hop,
                 availability,
                 receivable_msat(record.channel),
-                self._is_dead_end(record.node_id),
+                inbound_channels.is_dead_end(self._keeper.graph, self._channels, record.node_id),
                 self._is_disabled_by_peer(record),
             )
             for record in records
             if (availability := self._channels.availability(record)) is not Availability.GONE
             and (hop := self.inbound_hop(record)) is not None
         )
-
-    def _is_dead_end(self, peer: NodeId) -> bool:
-        graph = self._keeper.graph
-        if (node := graph.nodes.get(peer)) is None:
-            return True
-        shared = (record.channel.short_channel_id for record in self._channels.of_peer(peer))
-        return node.channels <= sum(short_channel_id in graph.channels for short_channel_id in shared)
 
     def _is_disabled_by_peer(self, record: ChannelRecord) -> bool:
         if (announced := self._announced_policy(record)) is not None:

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from itertools import islice
 
 from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.inbound_channels import is_reached_only_privately
 from node.backend.link.session import Session
 from node.backend.peers.dialler import Dialler
 from node.backend.peers.switchboard import Switchboard
@@ -89,7 +90,8 @@ class OnionMessagePaths:
     @property
     def is_public(self) -> bool:
         """Whether others find us. The graph keeps a node for some blocks after its last channel has closed."""
-        return self._node_id in self._graph.nodes and self.will_be_public
+        is_announced = self._node_id in self._graph.nodes and self.will_be_public
+        return is_announced and not is_reached_only_privately(self._graph, self._channels)
 
     @property
     def will_be_public(self) -> bool:
