@@ -264,7 +264,17 @@ def block(
         )
     if ch.phase in ENDED:
         return _block_when_ended(ch, keys)
+    if event.follows_outage and _can_await_peer(ch, policy):
+        return drop_unsigned(ch)
     return _block_when_open(ch, keys, policy)
+
+
+def _can_await_peer(ch: Channel, policy: ChannelAcceptanceLimits) -> bool:
+    """Whether the peer is absent, and no HTLC is due but our own payments, on which no upstream HTLC depends."""
+    if ch.link is PeerConnectivity.ONLINE or ch.restart.deferred_close_reason:
+        return False
+    forwards = {htlc.id: htlc for htlc in ch.offered.values() if not htlc.is_own_payment}
+    return not htlc_deadline_reason(replace(ch, offered=forwards), policy)
 
 
 def _block_after_mutual_close(

@@ -310,6 +310,7 @@ class NewBlock(Struct, frozen=True):
     """The chain's newest height. Also the third event of every channel after a restart."""
 
     height: int
+    follows_outage: bool = False  # of our host, so a peer may be absent through no fault of its own
 
 
 FundingEvent = (

@@ -18,6 +18,8 @@ from node.runtime import logs
 from node.runtime.runtime import Runtime
 
 REMEDY = "look at bitcoind's log, its peers and its disk; all goes on by itself once it follows the chain"
+OUTAGE_S = 120.0  # without an answer from bitcoind; by then sessions have timed out too
+RECONNECT_S = 300.0  # after an outage: the longest pause between two dials, and a dial through Tor
 
 log = logs.get("outlook")
 
@@ -46,6 +48,7 @@ class ChainHealth:
         now_s = runtime.monotonic()
         self._sight = ChainSyncState(block_s=now_s, answer_s=now_s)
         self._said: str | None = None
+        self._outage_s = float("-inf")  # when bitcoind was last seen cut off or behind
 
     def start(self, tip_age_s: float, *, sees_mempool: bool = True, is_blocks_only: bool = False) -> None:
         """Record bitcoind's first answer."""
@@ -54,11 +57,14 @@ class ChainHealth:
         self._sight = ChainSyncState(block_s=now_s - max(0.0, tip_age_s), answer_s=now_s)
 
     def note_block(self) -> None:
-        now_s = self._runtime.monotonic()
-        self._sight = replace(self._sight, block_s=now_s, answer_s=now_s)
+        self.answered()
+        self._sight = replace(self._sight, block_s=self._sight.answer_s)
 
     def answered(self) -> None:
-        self._sight = replace(self._sight, answer_s=self._runtime.monotonic())
+        now_s = self._runtime.monotonic()
+        if now_s - self._sight.answer_s > OUTAGE_S:  # a call hung, or the process was paused
+            self._outage_s = now_s
+        self._sight = replace(self._sight, answer_s=now_s)
 
     @property
     def block_age_s(self) -> float:
@@ -104,9 +110,19 @@ class ChainHealth:
         if (problem := self.stale_height_problem) is not None:
             raise Refused(f"no new payments now: {problem.text}")
 
+    @property
+    def follows_outage(self) -> bool:
+        """Whether the host may have been offline so recently that peers have had no time to reconnect."""
+        return self._runtime.monotonic() < self._outage_s + RECONNECT_S
+
     def on_tick(self) -> None:
         """Log a change of health."""
-        problem = self.problem
+        problem, now_s = self.problem, self._runtime.monotonic()
+        if (
+            problem is not None
+            and diagnose(replace(self._now(), unread=0), now_s, self._max_gap_s) is not None
+        ):
+            self._outage_s = now_s
         cause = None if problem is None else problem.cause
         if cause == self._said:
             return

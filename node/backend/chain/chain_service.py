@@ -422,7 +422,7 @@ class ChainService:
             records = [record for record in records if not _may_close_unconfirmed(record.channel, height)]
         async for part in in_batches(records, CHANNELS_PER_YIELD):
             there = [each for each in part if self._channels.by_id.get(each.channel.channel_id) is each]
-            self._channels.apply_all(there, ev.NewBlock(height))
+            self._channels.apply_all(there, ev.NewBlock(height, self.health.follows_outage))
 
     # fees
 

@@ -787,3 +787,12 @@ def test_a_close_is_recognised_that_the_peer_kept_to_itself_before_it_changed_it
     (kept,) = closes(pair.bob)
     pair.alice.do(MessageReceived(bolt2.Shutdown(pair.alice.channel.channel_id, b"\0\x14" + b"n" * 20)))
     assert classify(pair.alice.channel, kept, pair.alice.keys)[0] == "mutual"
+
+
+def test_a_forward_that_has_timed_out_waits_for_no_peer_after_an_outage():
+    pair = Pair().ready()
+    pair.add(pair.alice, 100_000_000, expiry=HEIGHT + 50)
+    pair.settle()
+    pair.disconnect()
+    pair.alice.do(NewBlock(HEIGHT + 60, follows_outage=True))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
