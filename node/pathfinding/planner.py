@@ -16,6 +16,7 @@ from itertools import accumulate, pairwise
 from math import inf
 
 import numpy as np
+from msgspec.structs import replace
 
 from node.pathfinding import splitting
 from node.pathfinding.request import MAX_EXPIRY_DELTA, LocalChannel, PathHop, Route, RouteRequest, fee_msat
@@ -33,6 +34,7 @@ from node.pathfinding.search import (
 from node.pathfinding.splitting import UNITS
 from node.pathfinding.topology import Floats
 from node.pathfinding.work import Work
+from node.wire.bolt7 import InboundFees
 
 MAX_PARTS = 64
 MIN_PART_MSAT = 10_000  # below, a part's fees and slots cost more than it carries
@@ -156,6 +158,7 @@ class RoutePlanner:
                 )
                 if steps is None:
                     return None
+                steps = self._with_inbound_fees(steps)
                 route = route_of(steps, amount_msat, self._request.final_expiry_delta)
                 is_cheap = fee_msat(route) <= max_fee_msat
                 if (
@@ -169,6 +172,24 @@ class RoutePlanner:
                 banned.add(unfit.edge)
             banned.clear()
         return None
+
+    def _with_inbound_fees(self, steps: Sequence[PathEdge]) -> list[PathEdge]:
+        """They depend on two channels, so the search does not see them. Amounts and the fee limit do."""
+        priced, topology = [steps[0]], self._search.topology
+        for before, step in pairwise(steps):
+            own_ids = self._channels[before.short_channel_id].other_ids if before is steps[0] else ()
+            known = (
+                topology.inbound_fees(each, before.node_id)
+                for each in (before.short_channel_id, *own_ids)
+                if each
+            )
+            fees = next(filter(None, known), None)
+            if fees is not None and not self._request.takes_discounts:
+                fees = InboundFees(max(0, fees.base_msat), max(0, fees.proportional_millionths))
+            # a blinded path's fee is a sum, from which each of its nodes takes a fixed share
+            is_blinded = step.short_channel_id in self._request.htlc_ranges_msat
+            priced.append(step if fees is None or is_blinded else replace(step, inbound=fees))
+        return priced
 
     def _profiles(self, amount_msat: int, max_fee_msat: int) -> tuple[CostWeights, ...]:
         request = self._request

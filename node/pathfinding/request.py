@@ -71,6 +71,7 @@ class RouteRequest(Struct, frozen=True, kw_only=True):
     pending: Sequence[Route] = ()  # the payment's parts in flight
     busy_msat: dict[Channel, int] = {}  # in flight for all our payments
     htlc_ranges_msat: Mapping[int, tuple[int, int]] = {}  # of hinted channels, where known
+    takes_discounts: bool = True  # negative inbound fees
 
 
 def fee_msat(route: Route) -> int:

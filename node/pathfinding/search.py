@@ -13,6 +13,7 @@ from scipy.sparse.csgraph import dijkstra
 from node.pathfinding.liquidity import MIN_CHANCE, LiquidityScorer, prior
 from node.pathfinding.topology import Floats, Ints, RoutingGraph
 from node.pathfinding.work import Work
+from node.wire.bolt7 import InboundFees
 
 MAX_HOPS = 20  # BOLT 4: an onion of 1,300 bytes has room for some twenty
 RISK_PER_BLOCK = 2e-9  # cost per msat and block of being locked up, since a few payments get stuck
@@ -73,14 +74,19 @@ class PathEdge(Struct, frozen=True):
     edge: int = -1
     direction: int = 0
     htlc_range_msat: tuple[float, float] = (0.0, np.inf)  # of a channel outside the topology
+    inbound: InboundFees | None = None  # what its source adds for the path's previous channel
 
     @property
     def channel(self) -> Channel:
         return self.short_channel_id, self.direction
 
     def fee_msat(self, amount_msat: int) -> int:
-        """BOLT 7, HTLC fees."""
-        return self.base_msat + amount_msat * self.ppm // 1_000_000
+        """BOLT 7, HTLC fees; and bLIP 18, rounded in the relay's favour."""
+        fee_msat = self.base_msat + amount_msat * self.ppm // 1_000_000
+        if self.inbound is None:
+            return fee_msat
+        share_msat = -(-(amount_msat + fee_msat) * self.inbound.proportional_millionths // 1_000_000)
+        return max(0, fee_msat + self.inbound.base_msat + share_msat)
 
 
 Tail = tuple[bytes, tuple[PathEdge, ...]]

@@ -12,6 +12,7 @@ from itertools import chain
 import numpy as np
 from numpy.typing import NDArray
 
+from node.errors import MalformedMessage
 from node.gossip import raw as gossip
 from node.gossip.graph import (
     UNKNOWN_CAPACITY_SAT,
@@ -26,6 +27,8 @@ from node.gossip.graph import (
     NodeAnnounced,
 )
 from node.pathfinding.work import Work, batches, finish
+from node.wire.bolt7 import InboundFees, OwnChannelUpdate
+from node.wire.codec import decode_as
 from node.wire.features import Feature, Features
 
 REBUILD_INTERVAL_S = 10.0
@@ -120,6 +123,19 @@ class RoutingGraph:
         edge = edges[int(source > target)]
         ends = self.node_ids[self.source[edge]], self.node_ids[self.target[edge]]
         return ends == (source, target) and bool(self.maximum_msat[edge])
+
+    def inbound_fees(self, short_channel_id: int, node_id: bytes) -> InboundFees | None:
+        """What the node announces for HTLCs that reach it over this channel (bLIP 18)."""
+        channel = self._graph.channels.get(short_channel_id)
+        if channel is None or node_id not in (channel.node_id_1, channel.node_id_2):
+            return None
+        raw = channel.update(int(node_id == channel.node_id_2))
+        if raw is None or len(raw) <= _POLICY_END:
+            return None
+        try:
+            return decode_as(OwnChannelUpdate, raw).inbound_fees
+        except MalformedMessage:
+            return None
 
     def positions(self, short_channel_ids: Ints, directions: Ints) -> Ints:
         """The positions of many edges, -1 where the channel is not here."""

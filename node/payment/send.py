@@ -319,6 +319,7 @@ class FindRoutes(Struct, frozen=True, kw_only=True):
     htlc_ranges_msat: Mapping[int, tuple[int, int]] = {}  # of the channels that stand for blinded paths
     can_retry: bool = False  # some of the failures so far may pass, and there is time to wait for that
     pauses: int = 0
+    takes_discounts: bool = True  # not after a policy was refused: no failure tells that a discount has ended
 
 
 class SendPart(Struct, frozen=True, kw_only=True):
@@ -513,6 +514,7 @@ def _find_routes(payment: OutgoingPayment, max_parts: int, now_s: float) -> Find
             each.short_channel_id: (each.info.htlc_minimum_msat, each.info.htlc_maximum_msat)
             for each in payment.blinded_paths
         },
+        takes_discounts=not payment.suspects,
         can_retry=may_pass and not payment.is_probe and retries.has_time(now_s, payment.deadline_s),
         pauses=payment.pauses,
     )

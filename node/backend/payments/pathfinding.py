@@ -184,6 +184,7 @@ class RouteFinder:
             pending=request.pending,
             htlc_ranges_msat=request.htlc_ranges_msat,
             busy_msat=self._busy_msat,
+            takes_discounts=request.takes_discounts,
         )
 
     def _routes(self, wanted: routes.RouteRequest) -> Work[tuple[Route, ...]]:

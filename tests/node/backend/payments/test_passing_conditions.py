@@ -3,8 +3,10 @@
 import asyncio
 
 from default_nodes import SAT, private, public, with_channels
+from msgspec.structs import replace
 from town import elapse
 
+from node.backend.chain.chain_health import RECONNECT_S
 from node.channel.availability import GONE_AFTER_S
 from node.channel.limits import MIN_UNRESERVED_SLOTS
 from node.payment.invoice import decode
@@ -106,3 +108,56 @@ async def test_a_default_invoice_for_most_of_what_five_private_channels_can_rece
     blinded = await network["payer"].ask("fetchinvoice", offer=offer["bolt12"])
     assert len(blinded["introduction_nodes"]) == 5
     assert await network.pay("payer", await network.invoice("shop", 800_000)) == "settled"
+
+
+@with_channels(public("payer", "relay"), private("relay", "shop"), public("stranger", "shop"))
+async def test_a_public_channel_of_a_dead_end_leaves_a_private_shop_payable(network):
+    assert await network.pay("payer", await network.invoice("shop")) == "settled"
+    offer = (await network["shop"].ask("createoffer", amount_msat=1_000 * SAT, description="tea"))["bolt12"]
+    invoice = (await network["payer"].ask("fetchinvoice", offer=offer))["bolt12"]
+    assert await network.pay("payer", invoice) == "settled"
+
+
+@with_channels(public("hub", "shop"))
+async def test_after_a_network_outage_the_peer_may_fail_our_expired_payment(network):
+    payer, shop = network["hub"], network["shop"]
+    for is_peer_back, phase in ((True, "normal"), (False, "force_closed")):
+        invoice = await shop.ask(
+            "invoice", amount_msat=100_000 * SAT, hold=True, min_final_cltv_expiry_delta=40
+        )
+        payer.begin("pay", bolt11=invoice["bolt11"])
+        await elapse(2)
+        (htlc,) = (await payer.ask("htlcs"))["htlcs"]
+        network.world.network.cut("hub", "shop")
+        with network.chain.bitcoind.down(freezes=True):
+            await shop.ask("cancel", payment_hash=invoice["payment_hash"])
+            network.mine(htlc["blocks_left"] + 10)
+            await elapse(130)
+        await elapse(10)
+        if is_peer_back:
+            network.world.network.mend("hub", "shop")
+        await elapse(100 if is_peer_back else RECONNECT_S)
+        network.mine(1)
+        await elapse(2)
+        assert [each["phase"] for each in await payer.ask("channels")] == [phase]
+
+
+@with_channels(*LINE)
+async def test_an_inbound_discount_counts_for_the_fee_limit_and_an_outdated_one_fails_no_payment(network):
+    payer, relay = network["payer"], network["relay"]
+    await relay.ask(
+        "setfees", base_msat=1_000, ppm=0, inbound_discount_base_msat=300, inbound_discount_ppm=100
+    )
+    await elapse(60)
+    paid = await payer.ask("pay", bolt11=await network.invoice("shop"), max_fee_msat=600)
+    assert (paid["status"], paid["fee_msat"]) == ("settled", 600)
+
+    graph = payer.backend.graph
+    for key, channel in graph.channels.items():  # as if it had missed the end of a larger discount
+        updates = (
+            raw.replace((-300).to_bytes(4, signed=True), (-900).to_bytes(4, signed=True))
+            for raw in (channel.update_1, channel.update_2)
+        )
+        graph.channels[key] = replace(channel, update_1=next(updates), update_2=next(updates))
+    paid = await payer.ask("pay", bolt11=await network.invoice("shop"))
+    assert (paid["status"], paid["fee_msat"]) == ("settled", 1_000)
