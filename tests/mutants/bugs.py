@@ -486,8 +486,8 @@ BUGS = (
     Bug(
         "a payer reckons proportional fees on whole satoshis",
         "pathfinding/search.py",
-        "return self.base_msat + amount_msat * self.ppm // 1_000_000",
-        "return self.base_msat + amount_msat // 1000 * self.ppm // 1000",
+        "fee_msat = self.base_msat + amount_msat * self.ppm // 1_000_000",
+        "fee_msat = self.base_msat + amount_msat // 1000 * self.ppm // 1000",
     ),
     Bug(
         "dust that leaves a channel is added to its exposure",

@@ -110,11 +110,12 @@ class BlindedInvoiceIssuer:
             [] if hidden else [r for r in records if r.channel.announcement.remote_signatures is not None]
         )
         paths = []
-        if public and not inbound_channels.is_reached_only_privately(self._graph, self._channels):
+        if public:
             paths.append(blinded_invoice.payment_path(entropy(32), node_id, ticket, height, None))
-            if (
-                sum(_inbound_msat(record)[0] for record in public if record.channel.is_usable)
-                >= ticket.amount_msat
+            if sum(
+                _inbound_msat(record)[0] for record in public if record.channel.is_usable
+            ) >= ticket.amount_msat and not inbound_channels.is_reached_only_privately(
+                self._graph, self._channels
             ):
                 return paths
             records = [r for r in records if r.channel.announcement.remote_signatures is None]
