@@ -95,7 +95,11 @@ class MalformedMessage(Exception):  # noqa: N818 - a fact about bytes, not a fau
 
 
 class PeerFault(Exception):  # noqa: N818 - names who is at fault
-    """A well-formed message that the protocol forbids here: the channel or the session fails."""
+    """A well-formed message that the protocol forbids here: it gets a warning, and the session or the open ends."""
+
+
+class FatalPeerFault(PeerFault):
+    """A violation for which the BOLTs leave no choice but to fail the channel."""
 
 
 class Refused(Exception):  # noqa: N818 - the answer to our own command

@@ -40,6 +40,9 @@ class DisconnectPeer(Struct, frozen=True):
     """End the session with the peer, after the messages already sent."""
 
     reason: str
+    backs_off: bool = (
+        False  # the peer may repeat its fault on every connection, so the dispatcher chooses when
+    )
 
 
 class BuildFundingTx(Struct, frozen=True):

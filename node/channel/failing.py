@@ -18,6 +18,7 @@ from node.channel.effects import (
 from node.channel.model import ENDED, OPENING, Channel, ChannelLifecycle, PeerConnectivity
 from node.channel.updates import forget_uncommitted
 from node.crypto.derivation import ChannelKeys
+from node.errors import FatalPeerFault, PeerFault
 from node.wire import bolt1
 from node.wire.ids import ChannelId
 
@@ -50,10 +51,18 @@ def fail(ch: Channel, keys: ChannelKeys, reason: str) -> tuple[Channel, Effects]
     return force_close(ch, keys, reason)
 
 
-def warn(ch: Channel, reason: str) -> tuple[Channel, Effects]:
+def reject(ch: Channel, keys: ChannelKeys, fault: PeerFault) -> tuple[Channel, Effects]:
+    """Answer a message that breaks the protocol. It has changed nothing, and HTLC deadlines hold as for an absent peer."""
+    is_open = ch.phase not in OPENING and ch.phase not in ENDED and not ch.is_pending_inbound
+    if is_open and not isinstance(fault, FatalPeerFault):
+        return warn(ch, str(fault), backs_off=True)
+    return fail(ch, keys, str(fault))
+
+
+def warn(ch: Channel, reason: str, *, backs_off: bool = False) -> tuple[Channel, Effects]:
     """Send a warning and disconnect, for a fault that a reconnection can repair."""
     warning = bolt1.Warning(ch.channel_id, reason.encode()[:MAX_ERROR_SIZE])
-    return ch, (SendMessage(warning), DisconnectPeer(reason))
+    return ch, (SendMessage(warning), DisconnectPeer(reason, backs_off))
 
 
 def ignore(ch: Channel, reason: str) -> tuple[Channel, Effects]:

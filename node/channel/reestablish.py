@@ -16,7 +16,7 @@ from node.channel.splicing import locking, outcomes, quiescence, reconnection
 from node.channel.updates import forget_uncommitted
 from node.crypto.derivation import ChannelKeys, per_commitment_point, per_commitment_secret
 from node.crypto.shachain import FIRST_INDEX
-from node.errors import PeerFault
+from node.errors import FatalPeerFault
 from node.wire.bolt2 import ChannelReestablish, CommitmentSigned, UpdateFee
 from node.wire.codec import Message
 
@@ -264,10 +264,10 @@ def _lacks_revocation(ch: Channel, message: ChannelReestablish, keys: ChannelKey
     """Whether our last revoke_and_ack was lost. Raises PeerFault for impossible values."""
     sent, received = ch.funded.local_commit.number, message.next_revocation_number
     if received not in {sent, sent - 1}:  # bolt2.channel_reestablish.next_revocation
-        raise PeerFault(f"next_revocation_number is {received} where we have revoked {sent}")
+        raise FatalPeerFault(f"next_revocation_number is {received} where we have revoked {sent}")
     expected = per_commitment_secret(keys.commitment_seed, received - 1) if received else bytes(32)
     if message.your_last_per_commitment_secret != expected:  # bolt2.channel_reestablish.last_secret
-        raise PeerFault("your_last_per_commitment_secret is not ours")
+        raise FatalPeerFault("your_last_per_commitment_secret is not ours")
     return received == sent - 1  # bolt2.channel_reestablish.revoke_again
 
 
@@ -279,7 +279,7 @@ def _lacks_signature(ch: Channel, message: ChannelReestablish) -> bool:
     if expected == sent.number and ch.remote_next is not None:  # bolt2.channel_reestablish.sign_again
         return True
     # bolt2.channel_reestablish.next_commitment
-    raise PeerFault(f"next_commitment_number is {expected} where we have signed {sent.number}")
+    raise FatalPeerFault(f"next_commitment_number is {expected} where we have signed {sent.number}")
 
 
 def _signed_again(ch: Channel, keys: ChannelKeys) -> list[Message]:

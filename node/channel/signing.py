@@ -14,7 +14,7 @@ from node.channel.updates import CommitmentStep, advance
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys, per_commitment_point, per_commitment_secret
 from node.crypto.shachain import FIRST_INDEX
-from node.errors import PeerFault
+from node.errors import FatalPeerFault, PeerFault
 from node.wire import bolt2
 from node.wire.codec import Message
 
@@ -138,7 +138,7 @@ def receive_revoke_and_ack(ch: Channel, message: bolt2.RevokeAndAck) -> tuple[Ch
     secret = message.per_commitment_secret
     # bolt2.revoke_and_ack.secret
     if not secp.is_valid_secret(secret) or secp.public_key(secret) != ch.revocations.point:
-        raise PeerFault("per_commitment_secret does not belong to the revoked commitment")
+        raise FatalPeerFault("per_commitment_secret does not belong to the revoked commitment")
     if not secp.is_valid_point(message.next_per_commitment_point):
         raise PeerFault("next_per_commitment_point is no point")
     after, effects = advance(ch, CommitmentStep.THEY_REVOKE)

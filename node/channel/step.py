@@ -21,7 +21,15 @@ from node.channel.effects import (
     ReleaseContribution,
     StoreChannel,
 )
-from node.channel.failing import fail, force_close, forget, rebroadcast_commitment, receive_error, warn
+from node.channel.failing import (
+    fail,
+    force_close,
+    forget,
+    rebroadcast_commitment,
+    receive_error,
+    reject,
+    warn,
+)
 from node.channel.fundings import fundings
 from node.channel.model import (
     ENDED,
@@ -68,7 +76,8 @@ def step(
     try:
         after, effects = (_step if ch.dual is None else _dual_step)(ch, event, keys, policy)
     except PeerFault as fault:
-        after, effects = fail(ch, keys, str(fault))
+        is_message = isinstance(event, events.MessageReceived)
+        after, effects = reject(ch, keys, fault) if is_message else fail(ch, keys, str(fault))
     except Refused as why:
         return ch, _refusal(event, str(why))
     if DisconnectPeer in map(type, effects):

@@ -66,17 +66,17 @@ def raised_alarms(node: Node) -> Iterator[Alarm]:
 
 
 class PeerSendsErrors(Alarm, subject=Subject.CHANNELS):
-    """A peer keeps sending `error` for a channel, and does not force-close it.
+    """A peer keeps sending `error` or invalid messages for a channel, and does not force-close it.
 
-    Read `peer_error` in the log. Contact its operator, or use `lnnode close --force`.
+    Read `peer_error` and `peer_fault` in the log. Contact its operator, or use `lnnode close --force`.
     """
 
 
 def _peers(node: Node) -> Iterator[Alarm]:
     for node_id in node.switchboard.link_resets.persistent:
         yield PeerSendsErrors(
-            f"peer {node_id.hex()} keeps sending errors for a channel that it has not closed",
-            "`peer_error` in the backend's log has their text; contact its operator, or use `lnnode close --force`",
+            f"peer {node_id.hex()} keeps sending errors or invalid messages for a channel that it has not closed",
+            "`peer_error` and `peer_fault` in the backend's log have their text; contact its operator, or use `lnnode close --force`",
             urgent=False,
         )
 

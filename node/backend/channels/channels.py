@@ -506,8 +506,9 @@ class ChannelRegistry:
                 self._identify(record, effect)
             case fx.ForgetChannel() | fx.ChannelFullyClosed():
                 self._retire(record)
-            case fx.DisconnectPeer(reason):
-                journal.send(partial(handler.end_session, record.node_id, reason))
+            case fx.DisconnectPeer(reason, backs_off):
+                if not backs_off:
+                    journal.send(partial(handler.end_session, record.node_id, reason))
             case fx.BuildFundingTx():
                 handler.fund(record, effect)
             case fx.ReleaseFunding(tx):

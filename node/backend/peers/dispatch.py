@@ -17,6 +17,7 @@ from node.backend.peers.open_rate_limiter import ONE_OPEN_AT_A_TIME, OpenRateLim
 from node.backend.peers.peer import TrackedPeer
 from node.backend.store.journal import Journal
 from node.channel import events as ev
+from node.channel.effects import DisconnectPeer
 from node.channel.failing import TRANSIENT_ERRORS, is_transient, unknown_channel_error
 from node.errors import MalformedMessage, PeerFault
 from node.peer.notice import notice
@@ -132,7 +133,9 @@ class PeerMessageDispatcher:
                 isinstance(message, bolt2.FundingSigned)
                 and self._handlers.opener.holds_funding_signed(record, message)
             ):
-                self._channels.apply(record, ev.MessageReceived(message))
+                for effect in self._channels.apply(record, ev.MessageReceived(message)):
+                    if isinstance(effect, DisconnectPeer) and effect.backs_off:
+                        self._reconnect_for_fault(session, effect.reason)
         elif not isinstance(
             message, bolt2.Shutdown | AnnouncementSignatures | bolt2.ClosingSigned | bolt2.TxAbort
         ):
@@ -142,6 +145,11 @@ class PeerMessageDispatcher:
             # BOLT 1, error: naming a channel that we don't know fails that channel and no other
             # bolt1.error.our_unknown
             session.post(self._journal, unknown_channel_error(channel_id, "unknown channel"))
+
+    def _reconnect_for_fault(self, session: Session, reason: str) -> None:
+        log.warning("peer_fault", peer=session.node_id.hex(), reason=reason)
+        self.link_resets.plan(session, self._runtime.monotonic())
+        self._journal.send(self.reset_links)  # after the warning
 
     def _follow_reestablish(self, session: Session, record: ChannelRecord, message: Message) -> None:
         """LDK retransmits its shutdown before its HTLCs, and force closes if our closing_signed crosses those."""
@@ -181,7 +189,7 @@ class PeerMessageDispatcher:
     def reset_links(self) -> None:
         for session in self.link_resets.take_due(self._runtime.monotonic()):
             if self._peers.session_of(session.node_id) is session:
-                session.link.end_session(session, "reconnecting after the peer's transient error")
+                session.link.end_session(session, "reconnecting after the peer's transient error or fault")
 
     def _private_update(self, session: Session, message: ChannelUpdate, raw: bytes) -> None:
         for record in self._channels.of_peer(session.node_id):

@@ -1,4 +1,4 @@
-"""Reconnections after a peer's transient error: LND uses the channel again only on a new connection.
+"""Reconnections after a peer's transient error or protocol violation: the channel works again only on a new connection.
 
 The first is immediate. While the errors go on, the pause doubles, so that the peer's other channels stay usable.
 """

@@ -20,7 +20,7 @@ from node.channel.model import Channel, ChannelLifecycle
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.crypto import keys as secp
 from node.crypto.derivation import ChannelKeys
-from node.errors import PeerFault
+from node.errors import FatalPeerFault, PeerFault
 from node.wire import bolt1, bolt2
 
 SIGNATURE_SLACK_WEIGHT = 6  # two signatures of 70 bytes, where `closing_weight` counts 73
@@ -84,11 +84,11 @@ def _answer_sat(ch: Channel, closing: MutualCloseState, message: bolt2.ClosingSi
         if overlap is None:
             return None
         if ch.is_opener and fee_sat not in overlap:  # bolt2.closing_signed.out_of_overlap
-            raise PeerFault("the closing fee is outside of both ranges")
+            raise FatalPeerFault("the closing fee is outside of both ranges")
         if ch.is_opener:
             return fee_sat
         if closing.sent_fee_sat is not None:  # bolt2.closing_signed.other_fee
-            raise PeerFault("the opener has to take our closing fee within its range")
+            raise FatalPeerFault("the opener has to take our closing fee within its range")
         return overlap.clamp(_preferred_sat(ch))  # bolt2.closing_signed.our_choice
     return _counteroffer_sat(closing, fee_sat, ours)
 
@@ -199,7 +199,7 @@ def _their_close(ch: Channel, message: bolt2.ClosingSigned) -> ClosingTransactio
             outputs = transaction.parse(close.tx).outputs
             # bolt2.closing_signed.dust
             if any(output.sat < script_dust_sat(output.script) for output in outputs):
-                raise PeerFault("an output of the closing transaction is dust")
+                raise FatalPeerFault("an output of the closing transaction is dust")
             return close
     raise PeerFault("invalid signature of the closing transaction")  # bolt2.closing_signed.signature
 

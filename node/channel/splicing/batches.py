@@ -12,7 +12,7 @@ from node.channel.signing import COMMITMENT_SIGNED_TYPE, receive_commitment_sign
 from node.channel.splicing import locking, outcomes
 from node.channel.splicing.requests import MAX_SIGNATURE_BATCH
 from node.crypto.derivation import ChannelKeys
-from node.errors import PeerFault
+from node.errors import FatalPeerFault
 from node.wire import bolt2
 
 
@@ -57,7 +57,7 @@ def _receive_all(
     """Revoke once, and only with a signature for every funding. Those for a former one are ignored."""
     by_txid = {message.funding_txid: message for message in messages}
     if None in by_txid:  # bolt2.commitment_signed.batch_txid
-        raise PeerFault("a commitment_signed of a batch has no funding_txid")
+        raise FatalPeerFault("a commitment_signed of a batch has no funding_txid")
     unsigned = [each for each in ch.splicing.candidates if each.info.txid not in by_txid]
     ch = outcomes.dropped(ch, [each for each in unsigned if each.splice and each.splice.is_double_spent])
     active = (fundings.current(ch), *ch.splicing.candidates)
@@ -65,6 +65,6 @@ def _receive_all(
     if forgotten := [each for each in missing if each in unsigned and each.splice and not each.splice.tx]:
         return outcomes.left_out(ch, forgotten, keys)
     if missing:  # bolt2.commitment_signed.batch_missing
-        raise PeerFault(f"commitment_signed is missing for funding {missing[0].info.txid[::-1].hex()}")
+        raise FatalPeerFault(f"commitment_signed is missing for funding {missing[0].info.txid[::-1].hex()}")
     first, *others = (by_txid[each.info.txid] for each in active)  # bolt2.commitment_signed.batch_obsolete
     return receive_commitment_signed(outcomes.acknowledged(ch), first, keys, others)

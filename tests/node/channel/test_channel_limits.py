@@ -1,4 +1,4 @@
-"""BOLT 2's limits, for what we send (refused) and for what the peer sends (the channel fails)."""
+"""BOLT 2's limits, for what we send (refused) and for what the peer sends (a warning, or the channel fails)."""
 
 import msgspec
 import pytest
@@ -23,8 +23,9 @@ from node.channel.model import ChannelLifecycle, RevokedHtlc, UpdateState
 from node.channel.normal import receive_add
 from node.channel.onchain.revoked import htlcs_of_commitment
 from node.channel.parameters import ChannelAcceptanceLimits, format_of
+from node.channel.reestablish import disconnected
 from node.crypto.hashes import ripemd160, sha256
-from node.wire import bolt2
+from node.wire import bolt1, bolt2
 
 GOOD = Add(9, 1_000_000, sha256(preimage(1)), HEIGHT + 100, ONION)
 
@@ -151,6 +152,16 @@ def test_a_fee_rate_that_cannot_be_paid_is_not_asked_for():
 
 
 def faults(pair, message, *, at="bob"):
+    """The warning. The message has changed nothing, and the connection ends."""
+    end = getattr(pair, at)
+    offline, _ = disconnected(end.channel)
+    warning, hangup, *_ = end.do(MessageReceived(message))
+    assert end.channel == offline
+    assert (type(warning.message), hangup.backs_off) == (bolt1.Warning, True)
+    return hangup.reason
+
+
+def fails(pair, message, *, at="bob"):
     end = getattr(pair, at)
     effects = end.do(MessageReceived(message))
     assert end.channel.phase is ChannelLifecycle.FORCE_CLOSED
@@ -186,12 +197,12 @@ def test_an_accountable_signal_of_the_wrong_length_is_ignored(signal, kept):
     ],
     ids=str,
 )
-def test_an_htlc_that_must_not_be_offered_fails_the_channel(changes):
+def test_an_htlc_that_must_not_be_offered_is_rejected(changes):
     pair = Pair().ready(bob=params("bob", htlc_minimum_msat=1_000, max_htlc_value_in_flight_msat=10_000_000))
     faults(pair, add_message(pair, **changes))
 
 
-def test_an_htlc_that_the_peer_cannot_afford_fails_the_channel():  # bolt2.update_add_htlc.afford
+def test_an_htlc_that_the_peer_cannot_afford_is_rejected():  # bolt2.update_add_htlc.afford
     pair = Pair().ready()
     cost_sat = opener_cost_sat(format_of(ANCHORS), feerate_per_kw=2_500, untrimmed_count=1)
     most_msat = (600_000 - 10_000 - cost_sat) * 1_000
@@ -201,7 +212,7 @@ def test_an_htlc_that_the_peer_cannot_afford_fails_the_channel():  # bolt2.updat
     assert other.bob.channel.phase is ChannelLifecycle.NORMAL
 
 
-def test_one_htlc_too_many_fails_the_channel():  # bolt2.update_add_htlc.count
+def test_one_htlc_too_many_is_rejected():  # bolt2.update_add_htlc.count
     pair = Pair().ready(bob=params("bob", max_accepted_htlcs=2))
     for htlc_id in range(2):
         pair.bob.do(MessageReceived(add_message(pair, id=htlc_id)))
@@ -215,29 +226,29 @@ def committed():
     return pair, pair.alice.channel.channel_id
 
 
-def test_a_wrong_preimage_fails_the_channel():  # bolt2.removal.preimage
+def test_a_wrong_preimage_is_rejected():  # bolt2.removal.preimage
     pair, channel_id = committed()
     faults(pair, bolt2.UpdateFulfillHtlc(channel_id, 0, bytes(32)), at="alice")
 
 
-def test_removing_what_is_not_there_fails_the_channel():  # bolt2.removal.id
+def test_removing_what_is_not_there_is_rejected():  # bolt2.removal.id
     pair, channel_id = committed()
     faults(pair, bolt2.UpdateFailHtlc(channel_id, 1, b""), at="alice")
 
 
-def test_removing_what_is_not_committed_fails_the_channel():
+def test_removing_what_is_not_committed_is_rejected():
     pair = Pair().ready()
     pair.add(pair.alice)
     pair.alice.do(SignCommitment())
     faults(pair, bolt2.UpdateFailHtlc(pair.alice.channel.channel_id, 0, b""), at="alice")
 
 
-def test_a_malformed_failure_without_badonion_fails_the_channel():  # bolt2.removal.badonion
+def test_a_malformed_failure_without_badonion_is_rejected():  # bolt2.removal.badonion
     pair, channel_id = committed()
     faults(pair, bolt2.UpdateFailMalformedHtlc(channel_id, 0, bytes(32), 0x4005), at="alice")
 
 
-def test_failing_after_fulfilling_fails_the_channel_and_the_preimage_stays():
+def test_failing_after_fulfilling_is_rejected_and_the_preimage_stays():
     pair, channel_id = committed()
     pair.alice.do(MessageReceived(bolt2.UpdateFulfillHtlc(channel_id, 0, preimage(1))))
     faults(pair, bolt2.UpdateFailHtlc(channel_id, 0, b""), at="alice")
@@ -302,7 +313,7 @@ def test_few_large_answers_are_kept_at_once(monkeypatch):
     assert [each.fulfillment_payload for each in pair.alice.told(fx.HtlcFulfilled)] == [None]
 
 
-def test_a_fee_rate_that_the_opener_can_not_pay_fails_the_channel():  # bolt2.update_fee.afford
+def test_a_fee_rate_that_the_opener_can_not_pay_is_rejected():  # bolt2.update_fee.afford
     pair = Pair().ready(push_msat=900_000_000)
     faults(pair, bolt2.UpdateFee(pair.bob.channel.channel_id, 99_000))
 
@@ -407,7 +418,7 @@ def test_the_accepter_must_not_set_the_fee_rate():  # bolt2.update_fee.side
 
 
 @pytest.mark.parametrize("broken", ["signature", "htlc", "count"])
-def test_a_commitment_that_is_not_fully_signed_fails_the_channel(broken):
+def test_a_commitment_that_is_not_fully_signed_is_rejected(broken):
     pair = Pair().ready()
     pair.add(pair.alice)
     pair.alice.do(SignCommitment())
@@ -442,10 +453,11 @@ def test_a_revocation_that_reveals_nothing_fails_the_channel(field):
     pair.deliver(pair.alice)
     pair.deliver(pair.alice)
     revocation = pair.bob.sent(bolt2.RevokeAndAck)[0]
-    faults(pair, replace(revocation, **{field: bytes(len(getattr(revocation, field)))}), at="alice")
+    answer = fails if field == "per_commitment_secret" else faults
+    answer(pair, replace(revocation, **{field: bytes(len(getattr(revocation, field)))}), at="alice")
 
 
-def test_a_revocation_that_nobody_owes_fails_the_channel():
+def test_a_revocation_that_nobody_owes_is_rejected():
     pair = Pair().ready()
     message = bolt2.RevokeAndAck(pair.alice.channel.channel_id, bytes(31) + b"\1", pair.bob.node_id)
     faults(pair, message, at="alice")

@@ -17,6 +17,7 @@ from node.channel.events import (
     MessageReceived,
     NewBlock,
     PeerDisconnected,
+    StartForceClose,
     StartMutualClose,
 )
 from node.channel.model import ChannelLifecycle
@@ -573,12 +574,12 @@ def test_an_unfunded_channel_is_forgotten_with_its_connection():
 
 def test_every_error_leaves_a_plain_answer_to_a_later_connection():
     pair = Pair().ready()
-    pair.alice.do(MessageReceived(bolt2.UpdateFee(pair.alice.channel.channel_id, 1_000)))
-    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED  # only the opener sets the fee rate
+    pair.alice.do(StartForceClose(1, "a reason"))
+    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
     pair.disconnect()
     pair.reconnect()
     (send,) = pair.alice.do(MessageReceived(pair.bob.sent(bolt2.ChannelReestablish)[-1]))
-    assert b"update_fee" in send.message.data
+    assert b"a reason" in send.message.data
 
 
 def test_the_policy_bounds_what_is_accepted():

@@ -10,7 +10,7 @@ from node.channel import events as ev
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS, CLOSE_FOR_OFFERED_BLOCKS
 from node.channel.failing import TRANSIENT_ERRORS
 from node.channel.model import ChannelLifecycle
-from node.wire import bolt1, codec
+from node.wire import bolt1, bolt2, codec
 
 SECRET = b"a preimage".ljust(32)
 
@@ -105,3 +105,21 @@ async def test_a_fulfilled_htlc_still_closes_the_channel_at_its_deadline(road):
     assert road.channel(road.alice).phase is ChannelLifecycle.NORMAL
     await road.mine(1)
     assert road.channel(road.alice).phase is ChannelLifecycle.FORCE_CLOSED
+
+
+async def test_a_violation_is_warned_of_and_retried_less_often_until_an_htlc_is_due(road):
+    await road.forward(SECRET)
+    bob = road.bob
+    for pause_s in (0, 5, 10, 20):
+        assert not road.bench.backend.switchboard.link_resets.persistent
+        bob.outbox.append(codec.encode(bolt2.UpdateFulfillHtlc(bob.channel.channel_id, 0, bytes(32))))
+        await road.bench.settle()
+        assert (bob.place is None) == (pause_s == 0)
+        assert not road.channel(bob).is_usable
+        await wait(road, pause_s)
+        assert bob.place is None
+        await come_back(road, bob)
+        assert road.channel(bob).is_usable
+    assert any("invalid messages" in each["text"] for each in await road.ask("alarms"))
+    await road.mine(road.channel(bob).offered[0].cltv_expiry + 2 - road.height)
+    assert road.channel(bob).phase is ChannelLifecycle.FORCE_CLOSED

@@ -59,10 +59,11 @@ class FakeChannels:
     def find(self, node_id: bytes, channel_id: bytes):
         return self.record if (node_id, channel_id) == (ALICE, b"c" * 32) else None
 
-    def apply(self, record, event) -> None:
+    def apply(self, record, event):
         if self.fault is not None:
             raise self.fault
         self.events.append(event)
+        return ()
 
     def apply_all(self, records, event) -> None:
         self.events += [event for _ in records]

@@ -299,7 +299,7 @@ def test_without_ranges_offers_come_nearer_to_each_other():  # bolt2.closing_sig
     pair.alice.do(MessageReceived(closing_signed(pair.bob, fee_sat(pair, 4_000))))
     assert pair.alice.channel.phase is ChannelLifecycle.NEGOTIATING
     pair.alice.do(MessageReceived(closing_signed(pair.bob, fee_sat(pair, 4_001) + 1)))
-    assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
+    assert "not between" in pair.alice.told(fx.DisconnectPeer)[0].reason
 
 
 def test_a_peer_that_comes_down_in_steps_is_waited_for():  # bolt2.closing_signed.our_step
@@ -369,13 +369,14 @@ def test_a_close_that_the_peer_never_agrees_to_ends_on_our_commitment(features):
     assert alice.channel.phase is ChannelLifecycle.FORCE_CLOSED  # bolt2.closing_signed.our_patience
 
 
-def test_a_wrong_signature_of_the_close_fails_the_channel():  # bolt2.closing_signed.signature
+def test_a_wrong_signature_of_the_close_is_rejected():  # bolt2.closing_signed.signature
     pair = Pair().ready()
     pair.alice.do(StartMutualClose(5, b"", FEERATES))
     pair.settle(until=lambda: bool(pair.alice.sent(bolt2.ClosingSigned)))
     offer = pair.alice.sent(bolt2.ClosingSigned)[0]
     pair.bob.do(MessageReceived(msgspec.structs.replace(offer, fee_satoshis=offer.fee_satoshis + 1)))
-    assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
+    assert pair.bob.told(fx.DisconnectPeer)
+    assert not pair.bob.told(fx.PublishTx)
 
 
 def test_a_simple_close_is_paid_more_for_by_asking_again():

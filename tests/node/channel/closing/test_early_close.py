@@ -216,11 +216,12 @@ def test_a_closing_sig_of_the_last_connection_is_ignored():
 
 
 @BOTH
-def test_a_closing_signature_for_a_channel_in_use_fails_it(features):
+def test_a_closing_signature_for_a_channel_in_use_is_rejected(features):
     pair = Pair(features=features).ready()
     begin_negotiation(pair, pair.alice)
     pair.deliver(pair.alice)
-    assert pair.bob.channel.phase is ChannelLifecycle.FORCE_CLOSED
+    assert pair.bob.told(fx.DisconnectPeer)
+    assert (pair.bob.channel.phase, pair.bob.channel.closing) == (ChannelLifecycle.NORMAL, None)
 
 
 @BOTH

@@ -294,14 +294,14 @@ def test_an_htlc_within_the_reserve_of_a_pending_splice_is_failed_back(is_opener
 
 
 @pytest.mark.parametrize("amount_sat", [99_000, 401_000])
-def test_an_htlc_that_leaves_no_output_in_the_splice_or_fits_no_funding_fails_the_channel(amount_sat):
-    """The peer can sign the first, so a disconnection would only repeat."""
+def test_an_htlc_that_leaves_no_output_in_the_splice_or_fits_no_funding_is_rejected(amount_sat):
     pair = SplicePair()
     pair.splice(pair.bob, -300_000)
     pair.alice.get(
         bolt2.UpdateAddHtlc(pair.bob.channel.channel_id, 0, 1_000 * amount_sat, bytes(32), HEIGHT + 99, ONION)
     )
-    assert "cannot afford" in pair.alice.channel.failure
+    assert "cannot afford" in pair.alice.told(fx.DisconnectPeer)[0].reason
+    assert not pair.alice.channel.received
 
 
 @pytest.mark.parametrize(("kept_sat", "is_accepted"), [(20_000, False), (60_000, True)])
@@ -441,7 +441,8 @@ def test_nothing_is_revoked_without_a_signature_for_every_funding(changes, words
     pair = signed_batch()
     pair.alter(pair.alice, **changes)
     pair.flush(pair.alice)
-    assert words in pair.bob.channel.failure
+    is_warning = "signature" in changes
+    assert words in (pair.bob.told(fx.DisconnectPeer)[0].reason if is_warning else pair.bob.channel.failure)
     assert not pair.bob.sent(bolt2.RevokeAndAck)
 
 
