@@ -254,7 +254,6 @@ class ChainWatcher:
     async def _admit(self) -> None:
         """Register new watches, and start a rescan of the blocks that they missed."""
         while self._new:
-            self._registered.clear()
             since: dict[Key, int] = {}
             async for keys in in_batches(self._new, WATCHES_AT_ONCE):
                 part = {key: self._new.pop(key) for key in keys if key in self._new}
@@ -264,6 +263,7 @@ class ChainWatcher:
                     isinstance(watch, SpendWatch) and watch.mempool for watch, _ in part.values()
                 )
             self._searches.add(self.tip, since)
+        self._registered.clear()  # also for a watch that was forgotten before its turn
 
     def _search_skipped(self) -> None:
         """Rescan the blocks that the follower skipped, for all watches."""
