@@ -145,7 +145,9 @@ def proves_data_loss(ch: Channel, kind: str, number: int) -> bool:
         # `must_fail` HTLCs prove nothing: the peer can add one after reconnecting, while it has our close
         # signature
         return ch.closing is None or bool(ch.offered) or any(not h.must_fail for h in ch.received.values())
-    return kind == "future" or (kind == "own_old" and number > ch.local_commit.number)
+    if kind == "future":  # by its number: an unknown txid alone proves nothing
+        return number > (ch.remote_next or ch.funded.remote_commit).number
+    return kind == "own_old" and number > ch.local_commit.number
 
 
 def _on_funding_spent(ch: Channel, kind: str, event: events.FundingSpent) -> tuple[Channel, Effects]:
@@ -182,7 +184,8 @@ def is_signed_by_us(ch: Channel, tx: bytes, outpoint: tuple[bytes, int] | None =
     """Whether a funding spend carries our signature, which a third party cannot forge."""
     amounts_sat = {each.outpoint: each.sat for each in fundings(ch) if outpoint in {None, each.outpoint}}
     for index, each in enumerate(transaction.parse(tx).inputs):
-        if each.outpoint in amounts_sat and each.witness:
+        # the signature also fits our script nested in P2SH, which is no funding output and gives another txid
+        if each.outpoint in amounts_sat and each.witness and not each.script_sig:
             digest = transaction.sighash(tx, index, each.witness[-1] or b"\0", amounts_sat[each.outpoint])
             signatures = map(transaction.compact_signature, each.witness[1:3])
             if any(verify(ch.local.funding_pubkey, digest, signature) for signature in signatures):
