@@ -4,17 +4,19 @@ Once the peer has it, the peer can fill its cluster, and no child of ours fits a
 first can still be replaced.
 """
 
+from msgspec.structs import replace
+
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS, MIN_DELTA_BLOCKS, REORGANISATION_BLOCKS
+from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.feebump.planner.model import CommitmentFeeRequest, HtlcAtStake
 
 
 def waits_for_child(commitment: CommitmentFeeRequest, next_block_per_kw: int, height: int) -> bool:
-    """Whether to keep it back while the wallet cannot pay a child: until half of its HTLCs' value is due."""
+    """Whether to keep it back while the wallet cannot pay a child: until an HTLC worth claiming is due."""
     if commitment.feerate_per_kw >= next_block_per_kw or not commitment.needs_child(next_block_per_kw):
         return False
-    # the peer chooses the expiry of small ones, too
-    later = tuple(stake for stake in commitment.stakes if height < _close_height(stake))
-    return 2 * sum(stake.sat for stake in later) > sum(stake.sat for stake in commitment.stakes)
+    due = tuple(stake for stake in commitment.stakes if height >= _close_height(stake))
+    return not replace(commitment, stakes=due).needs_child(MIN_FEERATE_PER_KW)
 
 
 def _close_height(stake: HtlcAtStake) -> int:

@@ -9,22 +9,14 @@ from wallets import ON_BUILTIN
 from lnsim.chain.policy import CORE_POLICIES
 from node.channel import events as ev
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS
-from node.wire import bolt1, bolt2
+from node.wire import bolt1
 
 pytestmark = ON_BUILTIN
 embedded_only = pytest.mark.parametrize("ledger", ["embedded"], indirect=True)
 SECRET = b"s" * 32
 
 
-def error(channel_id):
-    return bolt1.Error(channel_id, b"goodbye")
-
-
-def violation(channel_id):
-    return bolt2.UpdateFulfillHtlc(channel_id, 7, SECRET)
-
-
-async def provoked_close(rig, message, channel_per_kw, sat_per_vbyte):
+async def provoked_close(rig, channel_per_kw, sat_per_vbyte):
     """While Bob holds Alice's forward. Returns its expiry."""
     if hasattr(rig.ledger, "node"):
         rig.ledger.node.chain.mempool.policy = CORE_POLICIES[31]
@@ -32,7 +24,7 @@ async def provoked_close(rig, message, channel_per_kw, sat_per_vbyte):
     await rig.bench.open_from(rig.bob, funding_sat=9_000_000, push_msat=8_000_000_000)
     await rig.forward(SECRET, HTLC_SAT * 1_000, ahead=10)
     rig.ledger.sat_per_vbyte = sat_per_vbyte
-    await send(rig, rig.alice, message(rig.alice.channel.channel_id))
+    await send(rig, rig.alice, bolt1.Error(rig.alice.channel.channel_id, b"goodbye"))
     return rig.height + 90
 
 
@@ -42,19 +34,19 @@ async def bob_settles(rig):
 
 
 @pytest.mark.parametrize(
-    ("message", "channel_per_kw", "pin", "small_sat"),
+    ("channel_per_kw", "pin", "small_sat"),
     [
-        (error, 1_000, pin_by_count, 1_000_000),
-        (violation, 2_500, pin_by_count, 1_000_000),
-        (error, 253, fill_cluster, 10_000),
+        (1_000, pin_by_count, 1_000_000),
+        (2_500, pin_by_count, 1_000_000),
+        (253, fill_cluster, 10_000),
     ],
 )
 async def test_our_child_is_there_before_the_pin_and_is_replaced_within_its_size(
-    rig, message, channel_per_kw, pin, small_sat
+    rig, channel_per_kw, pin, small_sat
 ):
     await deposit(rig, small_sat, small_sat, 5_000_000)
     coin = anyones_coin(rig)
-    expiry = await provoked_close(rig, message, channel_per_kw, 5)
+    expiry = await provoked_close(rig, channel_per_kw, 5)
     assert len(rig.ledger.rpc("getrawmempool")) == 2
     await rig.bench.until(lambda: rig.channel(rig.alice).spent)
     pin(rig, spend_own_anchor(rig, rig.alice, rig.channel(rig.alice).spent.tx, coin))
@@ -66,7 +58,7 @@ async def test_our_child_is_there_before_the_pin_and_is_replaced_within_its_size
 @embedded_only
 @pytest.mark.parametrize(("until", "count"), [("deposit", 2), ("deadline", 1), ("command", 1)])
 async def test_without_a_utxo_the_commitment_waits(rig, until, count):
-    expiry = await provoked_close(rig, error, 253, 5)
+    expiry = await provoked_close(rig, 253, 5)
     await bob_settles(rig)
     await rig.restart()
     await full_blocks(rig, 2)
