@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from functools import cache, partial
 from itertools import chain
 from pathlib import Path
@@ -152,7 +152,10 @@ def run_backend(
     """Run a backend in this process until it is told to stop; `store` opens its database, in a simulation."""
     logs.configure(settings.log, process="backend")
     seed_file.hold(settings.directory / "seed")
-    _run(partial(_backend, settings, store, standby, accept_older))
+    has_handed_over = _run(partial(_backend, settings, store, standby, accept_older))
+    while has_handed_over:  # on a new loop, so that nothing of the former leader runs on
+        gc_freeze.thaw_gc()
+        has_handed_over = _run(partial(_backend, settings, store, True, False, is_announced=True))
 
 
 @_app.command(rich_help_panel="Run a process")
@@ -282,10 +285,10 @@ def __getattr__(name: str) -> typer.Typer:
     return _whole_app()
 
 
-Work = Callable[[SystemRuntime, asyncio.Event], Awaitable[None]]
+Work = Callable[[SystemRuntime, asyncio.Event], Awaitable[T]]
 
 
-def _run(work: Work, *, is_steady: bool = True) -> None:
+def _run(work: Work[T], *, is_steady: bool = True) -> T:
     """Run until SIGTERM or SIGINT; a task that fails takes the process with it, so that a supervisor restarts it."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     raise_file_limit()
@@ -296,10 +299,10 @@ def _run(work: Work, *, is_steady: bool = True) -> None:
     except ImportError:
         runner = asyncio.Runner()
     with runner:
-        runner.run(_supervise(work, is_steady=is_steady))
+        return runner.run(_supervise(work, is_steady=is_steady))
 
 
-async def _supervise(work: Work, *, is_steady: bool) -> None:
+async def _supervise(work: Work[T], *, is_steady: bool) -> T:
     stop = asyncio.Event()
     failures: list[BaseException] = []
 
@@ -313,12 +316,13 @@ async def _supervise(work: Work, *, is_steady: bool) -> None:
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     runtime = SystemRuntime(failed, is_steady=is_steady)
-    runtime.spawn(feed_watchdog(), "watchdog")
-    await work(runtime, stop)
+    runtime.spawn(feed_watchdog(is_alive=lambda: runtime.is_alive()), "watchdog")  # noqa: PLW0108 - it is replaced
+    result = await work(runtime, stop)
     if failures:
         if isinstance(failures[0], Refused):  # an error that the operator can fix needs no traceback
             raise failures[0]
         sys.exit(FAILED)
+    return result
 
 
 def _announce(**facts: object) -> None:
@@ -333,59 +337,75 @@ async def _backend(
     accept_older: bool,
     runtime: SystemRuntime,
     stop: asyncio.Event,
-) -> None:
+    *,
+    is_announced: bool = False,
+) -> bool:
+    """Returns whether it has handed over, and is to stand by."""
     from node.backend.servers import HttpServers
+    from node.backend.standby import Standby
     from node.standalone import BitcoindConnections, check_own_bitcoind, lead, open_store
 
-    if standby:
+    if standby and not is_announced:
         _announce(ready="standby", link=settings.link_address)
     parts: list[Part] = []  # none yet: a standby is healthy and not ready
     servers = HttpServers(settings, runtime)
+    probed = BitcoindConnections(runtime, settings, with_zmq=False)
+    candidate = Standby(settings, runtime, probed.clients, HostMonitor.of(runtime, settings))
     watched = await _start_admin_listener(
         settings.admin,
         parts,
-        lambda: _self_check(None if parts else settings, runtime, has_api=servers.has_api),
+        lambda: _self_check(
+            None if parts else settings, runtime, has_api=servers.has_api, has_link=candidate.is_listening
+        ),
         settings.cluster,
         servers.standby_problems,
     )
+    watched.push_async_callback(probed.close)
     watched.push_async_callback(servers.stop)
     lead_or_wait = partial(
         lead,
         on_waiting=servers.stand_by,
         start_check=check_own_bitcoind,
         on_database_error=servers.note_database_error,
+        candidate=candidate,
     )
-    leading = lead_or_wait(settings, runtime, store or open_store, standby=standby)
-    try:
-        database = await _unless(leading, stop)
-    except Refused:
-        await watched.aclose()
-        raise
-    if database is None:
-        await watched.aclose()
+    async with watched:
+        database = await _unless(lead_or_wait(settings, runtime, store or open_store, standby=standby), stop)
+        if database is None:
+            return False
+        chain = BitcoindConnections(runtime, settings)
+        try:
+            node = _built_backend(settings, runtime, chain, database, accept_older)
+        except Refused:
+            database.close()
+            raise
+        parts += _of_backend(node) if settings.admin else ()
+        runtime.is_alive = lambda: node.succession.is_ticking
+        servers.take_over(node)
+        try:
+            await _serve(settings, node, servers, stop)
+        finally:
+            await watched.aclose()
+            await node.stop()
+            await chain.close()
+    return node.succession.handed_over.is_set() and not stop.is_set()
+
+
+async def _serve(
+    settings: BackendConfig, node: "Backend", servers: "NodeProcess", stop: asyncio.Event
+) -> None:
+    """Start the leader, and return when it is to stop."""
+    handed_over = node.succession.handed_over
+    if not await _unless(_start(node, servers), stop, handed_over):
         return
-    chain = BitcoindConnections(runtime, settings)
-    try:
-        node = _built_backend(settings, runtime, chain, database, accept_older)
-    except Refused:
-        await watched.aclose()
-        database.close()
-        raise
-    parts += _of_backend(node) if settings.admin else ()
-    servers.take_over(node)
-    try:
-        if await _unless(_start(node, servers), stop):
-            if settings.database:
-                watched.callback(runtime.spawn(node.settings.follow(), "settings").cancel)
-            link, api = settings.link_address, settings.api_address
-            if settings.link_group_access:
-                share_with_group(link)
-            _announce(ready="backend", node_id=node.node_id.hex(), api=api, link=link)
-            await _either(stop, node.stop_requested)
-    finally:
-        await watched.aclose()
-        await node.stop()
-        await chain.close()
+    with ExitStack() as tasks:
+        if settings.database:
+            tasks.callback(node.runtime.spawn(node.settings.follow(), "settings").cancel)
+        link, api = settings.link_address, settings.api_address
+        if settings.link_group_access:
+            share_with_group(link)
+        _announce(ready="backend", node_id=node.node_id.hex(), api=api, link=link)
+        await _either(stop, node.stop_requested, handed_over)
 
 
 def _built_backend(
@@ -489,11 +509,12 @@ async def _self_check(
     runtime: SystemRuntime,
     *,
     has_api: bool = False,
+    has_link: bool = False,
     socks: str = "",
 ) -> bytes:
     from node.doctor.self_check import answer
 
-    return await answer(settings, runtime.now(), has_api=has_api, socks=socks)
+    return await answer(settings, runtime.now(), has_api=has_api, has_link=has_link, socks=socks)
 
 
 async def _start_admin_listener(
@@ -543,9 +564,9 @@ async def _start(*parts: NodeProcess) -> bool:
     return True
 
 
-async def _unless(work: Coroutine[Any, Any, T], stop: asyncio.Event) -> T | None:
-    """What `work` returns; None if `stop` comes first."""
-    working, stopping = asyncio.ensure_future(work), asyncio.ensure_future(stop.wait())
+async def _unless(work: Coroutine[Any, Any, T], *stops: asyncio.Event) -> T | None:
+    """What `work` returns; None if one of `stops` comes first."""
+    working, stopping = asyncio.ensure_future(work), asyncio.ensure_future(_either(*stops))
     await asyncio.wait((working, stopping), return_when=asyncio.FIRST_COMPLETED)
     stopping.cancel()
     if not working.done():
@@ -558,6 +579,8 @@ async def _unless(work: Coroutine[Any, Any, T], stop: asyncio.Event) -> T | None
 async def _either(*events: asyncio.Event) -> None:
     """Wait for the first of several events."""
     waits = [asyncio.ensure_future(event.wait()) for event in events]
-    await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-    for wait in waits:
-        wait.cancel()
+    try:
+        await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        for wait in waits:
+            wait.cancel()

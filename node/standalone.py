@@ -64,6 +64,7 @@ class BitcoindConnections:
                 self._zmqs.enter_context(closing(ZmqSubscriber(each.zmq))) if each.zmq and with_zmq else None
             )
             servers.append(Server(each.url, BitcoindClient(rpc), hints, each.zmq))
+        self.clients = [server.client for server in servers]
         several = Bitcoinds(runtime, config, servers) if len(servers) > 1 else None
         self.client: ChainClient = several or servers[0].client
         self.hints: ChainNotifications | None = several or servers[0].hints
@@ -92,6 +93,7 @@ async def lead(
     on_waiting: OnWaiting | None = None,
     start_check: StartCheck | None = None,
     on_database_error: Callable[[str], None] | None = None,
+    candidate: leadership.Candidate | None = None,
 ) -> Store:
     """Open the configured database, waiting for the lease on PostgreSQL. `opened` opens a local one. Raises Refused.
 
@@ -109,6 +111,7 @@ async def lead(
         on_waiting=on_waiting,
         start_check=start_check,
         on_database_error=on_database_error,
+        candidate=candidate,
     )
 
 

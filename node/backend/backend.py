@@ -44,6 +44,7 @@ TICK_INTERVAL_S = 0.5
 SILENT_HOLD_S = 6.0  # for frontends to try each backend once; one that does not answer takes them 3 s
 TAKEOVER_PERIODS = 2  # leases, until the standby leads
 WATERMARK_EVERY = 60  # ticks: how far the database has come
+WATERMARK_WAIT_S = 2.0  # at the start and the stop; the node's state is not on that disk
 NEW_BLOCK_GAP_S = 60.0
 STOP_TIMEOUT_S = 5.0  # for an unreachable database; nothing that it did not confirm was sent
 
@@ -85,7 +86,7 @@ class Backend(Node):
         self._listener: BoundListener | None = None
         self._led_s = runtime.monotonic()
         self._is_silent = False  # because the lease ran out
-        self.waits_for = ""  # before it has started
+        self._comparing: list[asyncio.Task[None]] = []  # our fitness with the standbys'
         self.commands = Commands(self)
         self.membership.load(store)  # before the start: a backend that was removed is refused at once
         self._endpoint = JoinEndpoint(
@@ -124,6 +125,11 @@ class Backend(Node):
     async def start(self) -> None:
         """Load the stored state, resume, and then accept frontends. Raises Refused."""
         await self._start_bitcoinds()
+        if self.store.lease_left_s is not None:
+            self._comparing = [
+                self.runtime.spawn(self.succession.run(), "succession"),
+                self.runtime.spawn(self.succession.probe.run(), "chain probe"),
+            ]
         found = await self._check_bitcoind()
         await self.settings.note_host_problems()
         tip = found.state.tip
@@ -142,10 +148,11 @@ class Backend(Node):
         parts = lifecycle.parts(self, is_restored=self._restored)
         self._load(parts)
         identity.remember(self.store, self.node_id, self.settings.statements())
+        self._note_position()
+        await self.succession.watermark_write.flush(WATERMARK_WAIT_S if self.config.database else None)
         await self.chain.fetch_first_estimates()
         await self.chain.reorg_events()
         self._resume(parts)
-        self._watermark.note(self.node_id, self.store.position)
         spawn = self.runtime.spawn
         self._tasks = [
             spawn(self.journal.run(), "journal"),
@@ -233,6 +240,8 @@ class Backend(Node):
         """
         returns = not self.stop_requested.is_set() or self.store.lease_left_s is not None
         self.stop_requested.set()
+        for task in self._comparing:
+            task.cancel()
         self.segments.stop()
         self.htlcs.resting = self.sending.resting = self.handshakes.resting = True
         for port in (self._listener, self._join_port):
@@ -259,7 +268,10 @@ class Backend(Node):
         self.store.close()
         if self._tasks:
             with suppress(FatalError):  # it may be why we end; an older note does no harm
-                await self._note_position()
+                self._note_position()
+                await self.succession.watermark_write.flush(
+                    WATERMARK_WAIT_S if self.config.database else None
+                )
 
     @property
     def running(self) -> bool:
@@ -308,7 +320,7 @@ class Backend(Node):
             raise FatalError("the lease ran out and can't be renewed; nothing is lost: is the database away?")
 
     async def _run_timers(self, parts: Sequence[LifecycleHooks]) -> None:
-        """Run all periodic work from one timer."""
+        """Run all periodic work from one timer, which awaits no I/O."""
         timers, turn, reporter = lifecycle.timers(parts), 0, AlarmReporter(self)
         while True:
             await asyncio.sleep(TICK_INTERVAL_S)
@@ -321,9 +333,11 @@ class Backend(Node):
                     await running
             # A failover can lose the last seconds without anybody restoring a backup.
             if turn % (lifecycle.BEAT if self.config.database else WATERMARK_EVERY) == 0:
-                await self._note_position()
+                self._note_position()
+            self.succession.watermark_write.check()
+            self.succession.note_tick()
 
-    async def _note_position(self) -> None:
-        """Write the watermark, always in one lane, so that two writes never overlap."""
-        note = partial(self._watermark.note, self.node_id, self.store.position)
-        await self.runtime.run_blocking("watermark", note)
+    def _note_position(self) -> None:
+        self.succession.watermark_write.submit(
+            partial(self._watermark.note, self.node_id, self.store.position)
+        )

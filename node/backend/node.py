@@ -60,6 +60,7 @@ from node.backend.start_checks import start_check
 from node.backend.store import identity
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
+from node.backend.succession import Succession
 from node.backend.towers.dialler import TowerDialler
 from node.backend.towers.towers import TowerClient
 from node.backend.waits.monitor import WaitMonitor
@@ -116,6 +117,7 @@ class Node:
         self.version = version
         self.epoch = store.epoch
         self.stop_requested = asyncio.Event()
+        self.waits_for = ""  # before it has started
         self._secret = node_secret(seed)
         self.node_id = NodeId(public_key(self._secret))
         self.journal = Journal(runtime, store)
@@ -144,6 +146,17 @@ class Node:
         self._build_peers()
         self._build_payments()
         self._build_services(seed)
+        self.succession = Succession(
+            runtime,
+            store,
+            self.settings,
+            self.switchboard,
+            self.membership,
+            client,
+            seed,
+            self._chain_failure,
+            lambda: self.host,
+        )
         self._set_handlers()
 
     def _build_books(self) -> None:
@@ -404,6 +417,9 @@ class Node:
         peers = parse_peers(self.config.peers)
         peers.pop(self.node_id, None)
         self.dialler.configure(peers)
+
+    def _chain_failure(self) -> str:
+        return self.waits_for or self.chain.failure or ""
 
     def _is_connected(self, node_id: NodeId) -> bool:
         return self.switchboard.session_of(node_id) is not None

@@ -140,6 +140,7 @@ class NodeSettings:
         self._checks = HostChecks(runtime, file, identity.backup_secret(seed), start_check)
         self._changing = asyncio.Lock()
         self._reading = asyncio.Lock()
+        self._read_s = float("-inf")
         self._retry_s: dict[str, float] = {}  # by backend, when its failed trial backup is repeated
         self._journal = journal
         self._backups: TrialBackups
@@ -385,7 +386,7 @@ class NodeSettings:
             if self.record != before:
                 self._keep(self.record)
             with suppress(StoreUnavailable):
-                await self.read_reports()
+                await self.read_reports(max_age_s=POLL_S)
                 await self.take_own_file()
                 for name in list(self.standbys):
                     await self._follow_standby(name)
@@ -437,14 +438,14 @@ class NodeSettings:
                     self._retry_s.pop(name, None)
                     self._keep(self.record.with_trial(name, keys))
 
-    async def read_reports(self) -> None:
-        """Raises StoreUnavailable."""
-        if not self._file.database:
+    async def read_reports(self, max_age_s: float = 0.0) -> None:
+        """Unless the last reading is younger than that. Raises StoreUnavailable."""
+        if not self._file.database or self._runtime.monotonic() - self._read_s < max_age_s:
             return
         async with self._reading:
             read = partial(self._store.meta_values, REPORT_PREFIX)
             rows = await self._runtime.run_blocking("store", read)
-        now_s = self._runtime.monotonic()
+        now_s = self._read_s = self._runtime.monotonic()
         reports = filter(None, (self._codec.decode(each, StandbyReport) for each in rows))
         known, self.standbys = self.standbys, {}
         for report in reports:

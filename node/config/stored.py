@@ -12,12 +12,14 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from node.config.admission import NEW_NODE_MIN_SAT
+from node.config.fitness import Fitness
 from node.config.scope import DEFAULTS, Values
 from node.crypto.hashes import hkdf
 from node.crypto.sealing import seal, unseal
 
 # keys in the table `meta`
 RECORD, PROPOSAL, REPORT_PREFIX = "settings", "settings_proposal", "standby:"
+SUCCESSOR = "successor"
 MAX_HISTORY = 50
 MAX_FILES = 16  # of backends, including those that are gone
 BY_COMMAND, BY_ROLLBACK = "config set", "config rollback"
@@ -72,6 +74,7 @@ class LeaderApiInfo(Struct, frozen=True):
     address: str
     has_password: bool = False
     has_tls: bool = False
+    link: str = ""  # which they must not bind either
 
 
 class SettingsRecord(Struct, frozen=True):
@@ -296,17 +299,28 @@ class StandbyReport(Struct, frozen=True):
     file_id: str = ""
     is_file_new: bool = False
     obstacles: dict[str, str] | None = None
+    fitness: Fitness | None = None
+    start_error: str = ""  # why it would exit instead of leading
 
     @property
     def backend_file(self) -> BackendFile:
         return BackendFile(self.file, self.file_id, self.is_file_new)
 
 
+class Successor(Struct, frozen=True):
+    """The standby to which the leader of `epoch` has handed over. `count`: of automatic handovers in a row."""
+
+    name: str
+    epoch: int
+    at_s: float
+    count: int = 0
+
+
 class SettingsCodec:
     def __init__(self, seed: bytes) -> None:
         self._secret = hkdf(seed, b"lnnode settings")
 
-    def encode(self, value: SettingsRecord | SettingsProposal | StandbyReport) -> bytes:
+    def encode(self, value: SettingsRecord | SettingsProposal | StandbyReport | Successor) -> bytes:
         return seal(self._key(type(value)), msgspec.json.encode(value))
 
     def decode(self, sealed: bytes | None, kind: type[T]) -> T | None:
@@ -319,5 +333,6 @@ class SettingsCodec:
             SettingsRecord: b"record",
             SettingsProposal: b"proposal",
             StandbyReport: b"report",
+            Successor: b"successor",
         }
         return hkdf(self._secret, labels[kind])

@@ -31,7 +31,7 @@ async def backends(config: FrontendConfig, *, has_certificate: bool = True) -> A
             if has_certificate and is_offline_ca and not address.startswith("unix:"):
                 yield await _admission(config, address)
         elif isinstance(error, ConnectionRefusedError) and None in errors:
-            yield good(f"the host of {address} is reachable; a standby listens only once it leads")
+            yield good(f"the host of {address} is reachable; its backend does not listen now")
         else:
             yield warn(f"no backend answers at {address}: {why(error)}", "start it, or open its port")
     if None not in errors:

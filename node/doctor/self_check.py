@@ -39,9 +39,14 @@ class SelfCheckReport(Struct, frozen=True):
 
 
 async def answer(
-    config: BackendConfig | FrontendConfig | None, now_s: float, *, has_api: bool = False, socks: str = ""
+    config: BackendConfig | FrontendConfig | None,
+    now_s: float,
+    *,
+    has_api: bool = False,
+    has_link: bool = False,
+    socks: str = "",
 ) -> bytes:
-    """Run the self-check. `config` is None for the leader, which has none. `has_api`: a standby holds that port.
+    """Run the self-check. `config` is None for the leader, which has none. `has_api`, `has_link`: a standby holds that port.
 
     `socks`: the proxy that a frontend dials through.
     """
@@ -49,14 +54,14 @@ async def answer(
         return msgspec.json.encode(SelfCheckReport())
     return msgspec.json.encode(
         await (
-            _of_standby(config, now_s, has_api)
+            _of_standby(config, now_s, {"api": has_api, "link": has_link})
             if isinstance(config, BackendConfig)
             else _of_frontend(config, socks)
         )
     )
 
 
-async def _of_standby(config: BackendConfig, now_s: float, has_api: bool) -> SelfCheckReport:
+async def _of_standby(config: BackendConfig, now_s: float, is_held: dict[str, bool]) -> SelfCheckReport:
     from node.doctor import state as doctor_state  # noqa: PLC0415 - a frontend never needs it
 
     def blocking() -> SelfCheckReport:
@@ -66,7 +71,7 @@ async def _of_standby(config: BackendConfig, now_s: float, has_api: bool) -> Sel
             *doctor_database.database(config, now_s),
         ]
         for name, address in doctor.leaders_ports(config):
-            if not (has_api and name == "api"):
+            if not is_held.get(name):
                 found += doctor.port(name, address, must_be_free=True)
         if doctor.worst(found) is Severity.BAD:
             return SelfCheckReport(tuple(found))
@@ -89,7 +94,7 @@ async def _of_standby(config: BackendConfig, now_s: float, has_api: bool) -> Sel
 async def _of_frontend(config: FrontendConfig, socks: str) -> SelfCheckReport:
     addresses = joining.frontend_backends(config)
     errors = await asyncio.gather(*map(doctor_link.unreachable, addresses))
-    # A standby does not listen yet: its host's refusal shows that no firewall drops the packets.
+    # A standby may not listen: its host's refusal shows that no firewall drops the packets.
     blocked = (
         "" if each is None or isinstance(each, ConnectionRefusedError) else doctor_link.why(each)
         for each in errors

@@ -20,6 +20,7 @@ from node.frontend.pending_handshakes import PendingHandshakes
 from node.frontend.proxy_protocol import ProxyHeaderProtocol
 from node.frontend.query_replies import QueryReplyQueue
 from node.frontend.read_scheduler import ReadScheduler
+from node.frontend.standby_links import StandbyLinks
 from node.frontend.stranger_queue import StrangerQueue
 from node.frontend.strangers import StrangerRateLimiter
 from node.frontend.uplink import BackendLink
@@ -33,6 +34,7 @@ from node.link.messages import (
     ONIONS,
     PRESENTING,
     REDIALS,
+    STANDBYS,
     SYNC_ROUNDS,
     DialPeer,
     DialPolicy,
@@ -97,6 +99,7 @@ class Frontend:
         )
         self._backends = list(config.backends)
         self.tls = tls.load(config.tls, MemberRole.FRONTEND, runtime.now)
+        self._standbys = StandbyLinks(runtime, self.uplink, self.tls)
         self._key = node_key.load(config.node_key) if config.handshakes == "frontend" else None
         self._local: LocalHandshakes | None = None
         now_s = runtime.monotonic()
@@ -120,6 +123,8 @@ class Frontend:
             INTERACTIVE_TX,
             SYNC_ROUNDS,
         )
+        if self.sync is not None or len(self._backends) > 1:  # one address may stand for several backends
+            self.uplink.capabilities += (STANDBYS,)
         self.gossip = FrontendGossip(runtime, self.uplink, self.connections, self.answers)
         self.rules = SessionParams(features=Features(), chain_hash=bytes(32))
         self.limits = SessionSettings()
@@ -169,6 +174,7 @@ class Frontend:
         await asyncio.sleep(0)
         for task in self._tasks:
             task.cancel()
+        self._standbys.stop()
         self.uplink.abort()
         self.gossip.current = False
         async with self._opening:  # wait for a listener that is still being opened
@@ -204,6 +210,7 @@ class Frontend:
             ping_timeout_s=message.limits.ping_timeout_s,
         )
         self.gossip.configure(message)
+        self._standbys.on_tick(self._backends)
         if message.protocol < PRESENTING:  # this backend is too old to adopt held sessions
             self._end_held("backend lost")
         early, self._early = self._early, {}
@@ -243,6 +250,7 @@ class Frontend:
     def link_lost(self, *, hold: bool, silent: bool) -> None:
         """Hold the sessions, so that peers notice nothing if the next backend can adopt them."""
         log.warning("link_lost", sessions=len(self.connections), hold=hold)
+        self._standbys.report()
         self.gossip.current = False
         if self._hold_until_s is None:
             timeout_s = self._config.backend_away_timeout_s
@@ -496,6 +504,7 @@ class Frontend:
             self._let_go(now_s)
             self.gossip.on_tick()
             self.uplink.beat()
+            self._standbys.on_tick(self._backends)
             self.admission.on_tick(now_s)
             self.budget.on_tick(now_s)
             self.strangers.on_tick(now_s)

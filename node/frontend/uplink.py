@@ -1,7 +1,8 @@
 """The frontend's end of the link to the backend: reconnects, sends frames and dispatches received ones."""
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Iterable, Sequence
+from contextlib import suppress
 from itertools import count
 from typing import Protocol, assert_never, cast
 
@@ -17,6 +18,7 @@ from node.link.graph_records import decode_deltas
 from node.link.heartbeats import stalled_s
 from node.link.held_sessions import held_session_batches
 from node.link.messages import (
+    MAX_FRONTEND_ID,
     PRESENTING,
     PROTOCOL_MAX,
     PROTOCOL_MIN,
@@ -38,6 +40,7 @@ from node.link.messages import (
     HandshakeStarted,
     Heartbeat,
     Hello,
+    LeaderReport,
     LimitShares,
     LinkRejected,
     LocalHandshakeDone,
@@ -47,6 +50,7 @@ from node.link.messages import (
     SessionReady,
     SessionsAdopted,
     StartGossipSync,
+    TakenOver,
     ToFrontend,
     Welcome,
 )
@@ -58,6 +62,7 @@ from node.wire.features import Feature, Features
 
 CONNECT_TIMEOUT_S = 3.0  # a host that is down sends no reset
 WELCOME_TIMEOUT_S = 3.0  # after connecting; a live backend answers in milliseconds
+FOLLOW_S, FOLLOW_PAUSE_S = 5.0, 0.04  # for how long and how often only a new leader is dialled
 # Acks only open the backend's windows, and each costs both processes a system call. So they wait for the next
 # heartbeat, unless all sessions together have received this share of one session's window.
 BACKEND_TIME_ERROR_S = 30.0
@@ -120,6 +125,9 @@ class BackendLink(asyncio.Protocol):
         self._was_rejected = False  # this connection ended with LinkRejected
         self.welcomes = 0
         self._takes_onion_frames = False
+        self._address = ""  # that is dialled, or linked
+        self._next_leader, self._next_epoch, self._follow_until_s = "", 0, 0.0
+        self._wait: asyncio.Timeout | None = None  # for a connection, or for the next attempt
 
     @property
     def queue_bytes(self) -> int:
@@ -135,23 +143,34 @@ class BackendLink(asyncio.Protocol):
     def is_busy(self) -> bool:
         return self.queue_bytes > MAX_AHEAD_BYTES
 
+    @property
+    def leader_address(self) -> str:
+        return self._address if self.is_up else ""
+
+    def leader_report(self, *, hears_standby: bool) -> LeaderReport:
+        silent_s = self._runtime.monotonic() - self.heard_s
+        return LeaderReport(
+            self._id[:MAX_FRONTEND_ID], self.highest_epoch, self.is_up, silent_s, hears_standby
+        )
+
     # connecting
 
     async def run(self, addresses: Sequence[str], pause_s: float, tls: MutualTls | None = None) -> None:
         """Connect and reconnect for ever: a frontend never exits because its backend is gone.
 
-        Of several addresses, one is the leader's; the others do not listen, or send no Welcome. The list may
+        Of several addresses, one is the leader's; the others do not listen, or reject us. The list may
         change meanwhile.
         """
         self._tls = tls
         unreachable: set[str] = set()
         for attempt in count():
-            address = addresses[attempt % len(addresses)]
+            address = self._address = (
+                self._next_leader if self._is_following else addresses[attempt % len(addresses)]
+            )
             self._lost.clear()
             self._reader = frames.FrameReader()
             try:
-                async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                    await self._runtime.connect(address, lambda: self, tls=tls)
+                await self._within(CONNECT_TIMEOUT_S, self._runtime.connect(address, lambda: self, tls=tls))
             except (OSError, TimeoutError) as error:
                 if address not in unreachable:  # log it once, though it is retried
                     log.warning("no_backend", address=address, error=str(error), again_s=pause_s)
@@ -159,7 +178,34 @@ class BackendLink(asyncio.Protocol):
             else:
                 unreachable.discard(address)
                 await self._lost.wait()
-            await asyncio.sleep(pause_s / len(addresses) * (0.5 + self._runtime.random.random()))
+            wait_s = pause_s / len(addresses) * (0.5 + self._runtime.random.random())
+            with suppress(TimeoutError):
+                await self._within(None, asyncio.sleep(FOLLOW_PAUSE_S if self._is_following else wait_s))
+
+    async def _within(self, timeout_s: float | None, work: Awaitable[object]) -> None:
+        """Raises TimeoutError, also when `follow` interrupts it."""
+        try:
+            async with asyncio.timeout(timeout_s) as self._wait:
+                await work
+        finally:
+            self._wait = None
+
+    @property
+    def _is_following(self) -> bool:
+        return self._runtime.monotonic() < self._follow_until_s
+
+    def follow(self, address: str, epoch: int) -> None:
+        """The backend at this address has taken over: leave the former leader, which may never close the link."""
+        if epoch <= self.highest_epoch or (address, epoch) == (self._next_leader, self._next_epoch):
+            return
+        self._next_leader, self._next_epoch = address, epoch
+        self._follow_until_s = self._runtime.monotonic() + FOLLOW_S
+        if self._transport is None:
+            if self._wait is not None and not self._wait.expired():
+                self._wait.reschedule(0)
+        elif address != self._address:
+            self._was_rejected = True  # says nothing of our certificate
+            self.abort()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports are not asyncio's subclasses
@@ -183,7 +229,7 @@ class BackendLink(asyncio.Protocol):
         self._acks.clear()
         if self.welcomed is None and not self._was_rejected and self._tls is not None:
             self._handler.link_refused()
-        if self.welcomed is None and not self.rejected and not self._refused:
+        if self.welcomed is None and not (self._was_rejected or self.rejected or self._refused):
             # over TLS 1.3, this is also how a frontend learns that its certificate was rejected
             self._refused = True  # log it once, though it is retried
             log.warning("link_refused", error=str(exc or "closed before the welcome; see the backend's log"))
@@ -279,7 +325,7 @@ class BackendLink(asyncio.Protocol):
             return
         connections = self._handler.connections
         match message:
-            case Welcome() | LinkRejected():
+            case Welcome() | LinkRejected() | TakenOver():
                 raise MalformedMessage("a welcome comes first, and once")
             case Heartbeat():
                 self._on_heartbeat(message)
@@ -331,8 +377,10 @@ class BackendLink(asyncio.Protocol):
         if isinstance(message, Welcome):
             self._welcome(message)
         elif isinstance(message, LinkRejected):
-            self.rejected, self._was_rejected = message.reason, True
-            log.error("rejected", reason=message.reason)
+            self._was_rejected = True
+            if not message.is_standby:
+                self.rejected, self._follow_until_s = message.reason, 0.0
+                log.error("rejected", reason=message.reason)
             self.abort()
         elif not isinstance(message, Heartbeat):
             raise MalformedMessage(f"{type(message).__name__} before the welcome")
@@ -345,6 +393,7 @@ class BackendLink(asyncio.Protocol):
             raise MalformedMessage(f"protocol {message.protocol} was not offered")
         self.rejected = ""
         self._refused = False
+        self._follow_until_s = 0.0
         self.highest_epoch = message.epoch
         self.welcomed = message
         self.welcomes += 1

@@ -6,6 +6,7 @@ was itself stalled by its host must not mistake that for the other side's silenc
 """
 
 BEAT_INTERVAL_S = 1.0
+STANDBY_TIMEOUT_S = 4.0  # of a link to a standby
 
 
 def stalled_s(beat_s: float, now_s: float) -> float:

@@ -22,6 +22,7 @@ REDIALS = "dialling"  # capability: understands DialPolicyChanged
 # Capability: routes the messages of quiescence, splicing and dual funding to the backend.
 INTERACTIVE_TX = "interactive_tx"
 SYNC_ROUNDS = "sync_rounds"  # capability: reports `Heartbeat.synced_round`
+STANDBYS = "standbys"  # capability: sends LeaderReport to the other backends that it knows
 OWN_PROXY = "own_proxy"  # capability: has its own SOCKS proxy configured
 
 MAX_FRONTEND_ID = 64  # characters; names a process in logs and metrics
@@ -117,6 +118,23 @@ class LinkRejected(ControlMessage, frozen=True, tag="rejected"):
     """The backend refuses this frontend, and closes the link."""
 
     reason: str
+    is_standby: bool = False
+
+
+class LeaderReport(ControlMessage, frozen=True, tag="leader_report"):
+    """All that a frontend sends to a standby, in place of Hello: when it last heard the leader of `epoch`."""
+
+    frontend_id: str
+    epoch: Count = 0
+    is_linked: bool = False
+    silent_s: float = 0.0
+    hears_standby: bool = False
+
+
+class TakenOver(ControlMessage, frozen=True, tag="taken_over"):
+    """Ends a connection that carried LeaderReport: this backend leads now, and the frontend should link to it."""
+
+    epoch: Count
 
 
 class Heartbeat(ControlMessage, frozen=True, tag="beat"):
@@ -362,6 +380,7 @@ ToBackend = (
     | SessionEnded
     | GraphRequest
     | HeldSessions
+    | LeaderReport
 )
 ToFrontend = (
     Welcome
@@ -382,4 +401,5 @@ ToFrontend = (
     | GraphSynced
     | GossipVerdicts
     | LimitShares
+    | TakenOver
 )

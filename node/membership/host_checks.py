@@ -44,7 +44,13 @@ def backend_name(config: BackendConfig) -> str:
 
 
 def own_api(config: BackendConfig) -> LeaderApiInfo:
-    return LeaderApiInfo(socket.gethostname(), config.api_address, bool(config.api_password), config.api_tls)
+    return LeaderApiInfo(
+        socket.gethostname(),
+        config.api_address,
+        bool(config.api_password),
+        config.api_tls,
+        config.link_address,
+    )
 
 
 class HostChecks:

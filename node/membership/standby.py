@@ -41,7 +41,7 @@ class StandbyMonitor:
         self._runtime = runtime
         self._on_waiting = on_waiting
         self.on_database_error: Callable[[str], None] | None = None
-        self._settings_error = ""
+        self._trouble = ""
         self.database_error = "it has not reached the database yet"
         self.tls: tls.MutualTls | None = None
         if config.tls.configured and not config.cluster.is_managed:  # otherwise a new leader issues its own
@@ -54,8 +54,8 @@ class StandbyMonitor:
         if self.on_database_error is not None:
             self.on_database_error(text)
 
-    async def saw(self, leader: CurrentLeader, settings_error: str) -> None:
-        self._settings_error = settings_error
+    async def saw(self, leader: CurrentLeader, trouble: str) -> None:
+        self._trouble = trouble
         if self._on_waiting is not None:
             await self._on_waiting(leader)
 
@@ -96,6 +96,6 @@ class StandbyMonitor:
         sync.directories = (self._config.directory,)
         while True:
             await asyncio.sleep(join_protocol.SYNC_INTERVAL_S)
-            await sync.once(self.database_error or self._settings_error)
+            await sync.once(self.database_error or self._trouble)
             if sync.removed:
                 raise Refused(sync.removed, error_code=ErrorCode.MEMBER_REMOVED)

@@ -1,4 +1,4 @@
-"""`lnnode upgrade`: restart this host's services on the installed release, or say what is left to upgrade."""
+"""`lnnode upgrade` and `lnnode switchover`: planned restarts and changes of the leader."""
 
 import re
 import time
@@ -9,6 +9,7 @@ import typer
 
 from node.access.command_client import CommandClient
 from node.errors import ErrorCode, FatalError, Refused
+from node.inputs.text import printable
 from node.operations.daily import AsJson, print_json, print_table
 from node.operations.node_options import with_node_options
 from node.runtime.extras import pip_command
@@ -33,6 +34,24 @@ class UpgradeStep(NamedTuple):
 
 def register(app: typer.Typer) -> None:
     app.command(rich_help_panel="Monitoring and maintenance")(with_node_options(upgrade))
+    app.command(rich_help_panel="Cluster")(with_node_options(switchover))
+
+
+def switchover(
+    node: CommandClient,
+    to: Annotated[str, typer.Argument(help="The standby's name. If omitted, any that is fit.")] = "",
+    *,
+    force: Annotated[bool, typer.Option("--force", help="Also to a standby that is less fit.")] = False,
+    wait_s: Annotated[float, typer.Option("--wait", min=1, help="Seconds for the standby to lead.")] = 60,
+) -> None:
+    """Make a standby the leader. The former leader stands by, and peers stay connected."""
+    epoch = node.getinfo()["epoch"]
+    to = node.switchover(to=to, force=force)["leader"]
+    if why := _wait_until_ready(lambda: _no_leader(node, after_epoch=epoch), wait_s):
+        raise FatalError(f"{to} has not taken over after {wait_s:g} s: {why}; see its log")
+    if (leader := node.backends()[0]["name"]) != to:
+        raise FatalError(f"{to} did not take over, and {leader} leads; see the log of {to}")
+    typer.echo(f"{leader} leads")
 
 
 def upgrade(
@@ -163,7 +182,7 @@ def await_turn(node: CommandClient, wait_s: float) -> bool:
     def absent() -> str:
         return ", ".join(
             step.name for step in _members(node)[0] if (step.role, step.version) == ("standby", UNKNOWN)
-        )
+        ) or _unfit_standbys(node)
 
     if is_leader and (names := absent()):
         typer.echo(f"waiting for the standby {names}")
@@ -193,12 +212,24 @@ def _wait_until_ready(unready_reason: Callable[[], str], wait_s: float) -> str:
     return why
 
 
-def _no_leader(node: CommandClient) -> str:
+def _no_leader(node: CommandClient, after_epoch: int = 0) -> str:
     try:
-        node.getinfo()
+        return "" if node.getinfo()["epoch"] > after_epoch else "the former leader is still stopping"
     except Refused as error:
         return str(error)
-    return ""
+
+
+def _unfit_standbys(node: CommandClient) -> str:
+    """Each with its reason. A leader of 0.5.0 knows only what members report."""
+    from node.runtime.http.api_client import if_known  # noqa: PLC0415 - a frontend never needs it
+
+    membership = if_known(node.members)
+    troubles = {each["name"]: each["trouble"] for each in (membership["members"] if membership else ())}
+    return ", ".join(
+        f"{each['name']} ({printable(why)})"
+        for each in if_known(node.backends) or ()
+        if each["state"] == "standby" and (why := each.get("objection", troubles.get(each["name"])))
+    )
 
 
 def _restart(node: CommandClient, wait_s: float, *, is_forced: bool) -> None:

@@ -15,3 +15,9 @@ def freeze_gc() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS)
+
+
+def thaw_gc() -> None:
+    """Free what a former leader in this process has left."""
+    gc.unfreeze()
+    gc.collect()

@@ -101,6 +101,7 @@ class SystemRuntime:
         self.clock = SteadyClock(time.time, since_boot_s) if is_steady else None
         self.random = random.Random(secrets.randbits(128))  # noqa: S311 - jitter and choices, never keys
         self._on_failure = on_failure
+        self.is_alive: Callable[[], bool] = lambda: True  # for the watchdog, beyond a loop that turns
         self._tasks: set[asyncio.Task[None]] = set()
         self._lanes: dict[str, WorkerThread] = {}
 

@@ -4,12 +4,14 @@ import asyncio
 import contextlib
 import os
 import socket
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 PINGS_PER_PERIOD = 4
 
 
-async def feed_watchdog(environment: Mapping[str, str] = os.environ) -> None:
+async def feed_watchdog(
+    environment: Mapping[str, str] = os.environ, is_alive: Callable[[], bool] = lambda: True
+) -> None:
     """Until cancelled; returns at once where systemd asks for no pings.
 
     READY=1 does not wait for bitcoind, the lease or a backend: a standby would never finish starting.
@@ -22,7 +24,8 @@ async def feed_watchdog(environment: Mapping[str, str] = os.environ) -> None:
     if not period_us.isdecimal() or environment.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid()):
         return
     while pause_s := int(period_us) / 1e6 / PINGS_PER_PERIOD:
-        _notify(address, b"WATCHDOG=1")
+        if is_alive():
+            _notify(address, b"WATCHDOG=1")
         await asyncio.sleep(pause_s)
 
 

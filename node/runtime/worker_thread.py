@@ -11,6 +11,8 @@ from contextlib import suppress
 from queue import SimpleQueue
 from typing import Any, TypeVar
 
+END_TIMEOUT_S = 5.0  # a write to a stalled disk never ends
+
 T = TypeVar("T")
 Job = tuple[Callable[[], Any], asyncio.Future[Any]]
 
@@ -56,4 +58,4 @@ def _end(jobs: SimpleQueue[Job | None], thread: threading.Thread) -> None:
     """Stop the thread after its current jobs, since one may be a commit."""
     jobs.put(None)
     if thread is not threading.current_thread():
-        thread.join()
+        thread.join(END_TIMEOUT_S)

@@ -76,20 +76,25 @@ class ClusterInfo(TypedDict):
 
 
 class BackendInfo(TypedDict):
-    """A backend. `state` is leader, standby or down."""
+    """A backend. `state` is leader, standby or down. `problems`: why it cannot serve, or could not. `objection`: why the node
+    would be worse off if this standby led.
+    """
 
     name: str
     state: str
     version: str
     differs: list[str]
+    problems: list[str]
+    objection: str
 
 
 class BackendRole(TypedDict):
-    """`role` is leader or standby."""
+    """`role` is leader or standby. A standby's `epoch` is 0."""
 
     role: str
     version: str
     leader: str
+    epoch: int
 
 
 class MemberInfo(TypedDict):
@@ -229,7 +234,14 @@ class ClusterCalls:
 
     @call(Permission.READ)
     def backends(self) -> list[BackendInfo]:
-        """List the leader and the standbys with their releases, and the keys in which their files differ."""
+        """List the leader and the standbys with their releases and fitness, and the keys in which their files differ."""
+
+    @call(Permission.ADMIN)
+    def switchover(self, *, to: str = "", force: bool = False) -> BackendRole:
+        """Hand over to the standby `to`, or to any, and stand by. One that is less fit than the leader needs `force`.
+
+        Returns at once, with the chosen standby as `leader`.
+        """
 
     @call(Permission.READ)
     def role(self) -> BackendRole:

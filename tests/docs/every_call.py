@@ -47,6 +47,7 @@ LIKE = {
     "abandonchannel": "cancelpsbt",
     "splitreserve": "rbf",
     "bumpsplice": "splice",
+    "switchover": "role",
 }
 
 

@@ -50,6 +50,18 @@ def test_the_standby_passes_calls_on_with_the_callers_rights(pair: Pair):
         assert "hello" in repr(next(events))
 
 
+def test_a_switchover_leaves_the_former_leader_standing_by(pair: Pair):
+    with pytest.raises(ApiError, match="is no standby; name one of two"):
+        pair.client(pair.leader).call("switchover", to="three")
+    assert "two leads" in pair.on_standby("switchover")
+    block_until(
+        lambda: (
+            [each["state"] for each in pair.client(pair.standby).call("backends")] == ["leader", "standby"]
+        )
+    )
+    assert "one leads" in pair.on_standby("switchover", "one")
+
+
 def test_only_a_backend_can_pass_calls_on(pair: Pair, tmp_path):
     token = parse_token(pair.client(pair.leader).call("token", role="frontend")["token"])
     join(token, tmp_path, "front")

@@ -343,13 +343,15 @@ BUGS = (
         "backend/link/links.py",
         "if not self._identity.may_speak():  # fenced",
         "if not (self.frontend_id or self._identity.may_speak()):  # fenced",
+        "tests/node/backend/store/test_lease.py::test_a_backend_that_does_not_lead_lets_its_frontends_go_and_ends_when_that_lasts",
         needs="standby,pause:backend",
     ),
     Bug(
         "the margin of a lease is added instead of taken off",
         "backend/store/lease_deadline.py",
-        "(1 - MARGIN_SHARE)",
-        "(1 + MARGIN_SHARE)",
+        "self.period_s * (1 - MARGIN_SHARE)",
+        "self.period_s * (1 + MARGIN_SHARE)",
+        "tests/node/backend/store/test_lease.py::test_by_its_own_clock_it_falls_silent_before_the_database_lets_another_lead",
         needs="standby,database_away",
     ),
     # written without a look at the simulator

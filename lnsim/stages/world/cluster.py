@@ -24,6 +24,7 @@ from lnsim.stages.world.service import START_TIMEOUT_S, WorldProgram, WorldServi
 from lnsim.stages.world.world import World
 from node.backend.backend import Backend
 from node.backend.graph.graph_service import CHUNK_BYTES
+from node.backend.standby import Standby
 from node.backend.store import leadership
 from node.backend.store.identity import SEED_SIZE
 from node.backend.store.sqlite_store import DATABASE
@@ -182,7 +183,11 @@ class WorldCluster:
             passed = self._world.random(f"doom {runtime.process.life}").randrange(FIRST_COMMITS)
             runtime.kill_at(KillPoint.AFTER_COMMIT, passed)
         if self._database is not None:
-            return _StandbyProgram(runtime, self._database, self._own_config(runtime), self._take_over)
+            own = self._own_config(runtime)
+            self._world.network.taps.pop((_link(runtime.process.name), 0), None)
+            bitcoind, _ = self._ground.chain.client(own.bitcoind.wallet, runtime)
+            standby = Standby(own, runtime, [bitcoind], self._hosts[runtime.process.name])
+            return _StandbyProgram(runtime, self._database, own, standby, self._take_over)
         store = self._store = self._world.store(runtime.process, self._config.directory / DATABASE)
         if not self._leaderships:
             self._ground.plant(store)
@@ -190,7 +195,7 @@ class WorldCluster:
         self._world.network.taps[_link(runtime.process.name), 0] = self.neighbour.link
         return self._lead(runtime, store, self._config)
 
-    def _take_over(self, runtime: WorldRuntime, store: LeasedStore) -> WorldProgram:
+    def _take_over(self, runtime: WorldRuntime, store: LeasedStore) -> "_BackendProgram":
         process = runtime.process
         if not store.is_deposed:  # it may have been paused since
             if process.name != self._leader:
@@ -212,7 +217,7 @@ class WorldCluster:
             link=f"unix:{_link(name)}",
         )
 
-    def _lead(self, runtime: WorldRuntime, store: Store, config: BackendConfig) -> WorldProgram:
+    def _lead(self, runtime: WorldRuntime, store: Store, config: BackendConfig) -> "_BackendProgram":
         # Each epoch raises the base fee a little, so that every restart causes a channel_update that peers
         # must get.
         more_msat = 0 if "base_msat" in self._spec.backend.get("fees", ()) else self._leaderships
@@ -280,6 +285,7 @@ class _BackendProgram:
     def __init__(self, backend: Backend, serve: Callable[[], None]) -> None:
         self._backend = backend
         self._serve = serve
+        self.handed_over = backend.succession.handed_over
 
     async def start(self) -> None:
         await self._backend.start()
@@ -297,15 +303,22 @@ class _StandbyProgram:
         runtime: WorldRuntime,
         database: SharedDatabase,
         config: BackendConfig,
-        make: Callable[[WorldRuntime, LeasedStore], WorldProgram],
+        standby: Standby,
+        make: Callable[[WorldRuntime, LeasedStore], _BackendProgram],
     ) -> None:
         self._runtime = runtime
         self._elect = partial(
-            leadership.lead, config, runtime, standby=True, database=database.of(runtime, config.lease_s)
+            leadership.lead,
+            config,
+            runtime,
+            standby=True,
+            database=database.of(runtime, config.lease_s),
+            candidate=standby,
         )
         self._make = make
-        self._backend: WorldProgram | None = None
+        self._backend: _BackendProgram | None = None
         self._waiting: asyncio.Task[None] | None = None
+        self._stopping: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
         self._waiting = self._runtime.spawn(self._lead(), "standby")
@@ -314,13 +327,21 @@ class _StandbyProgram:
         if self._waiting is not None:
             self._waiting.cancel()
         if self._backend is not None:
-            await self._backend.stop()
+            self._stopping = self._stopping or asyncio.ensure_future(self._backend.stop())
+            await self._stopping
+
+    async def _step_down(self, backend: _BackendProgram) -> None:
+        """A real one stands by on a new event loop, and this one in a new process."""
+        await backend.handed_over.wait()
+        await self.stop()
+        self._runtime.process.kill()
 
     async def _lead(self) -> None:
         try:
             store = await self._elect()
             assert isinstance(store, LeasedStore)
             self._backend = self._make(self._runtime, store)
+            self._runtime.spawn(self._step_down(self._backend), "handover")
             await self._backend.start()
         except StoreUnavailable:  # a real backend exits too, and is restarted
             self._runtime.process.kill()
@@ -377,7 +398,10 @@ class FencedLinkTap(LinkTap):
     def said(self, data: bytes) -> None:
         if not self._store.is_deposed:
             super().said(data)
-        elif not all(_refuses_peer(kind, body) for kind, body in self._out.receive(data)):
+        elif (
+            not all(_refuses_peer(kind, body) for kind, body in list(self._out.receive(data)))
+            and self._store.must_be_silent
+        ):
             self._report_violation(
                 f"the backend of term {self._store.epoch} speaks to {self._frontend_id or 'a frontend'}, and another one leads"
             )

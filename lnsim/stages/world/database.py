@@ -76,6 +76,10 @@ class SharedDatabase:
         self.unreachable_for: frozenset[str] = frozenset()  # processes that get no answer
         self.commits = tables.position.commits
         self.released = asyncio.Event()  # replaced whenever it is set
+        self.locks: dict[int, float] = {}  # the advisory locks: by epoch, the holder's lease period
+        self.cut_short: dict[
+            int, float
+        ] = {}  # the epochs that were taken early, and when each would have expired
 
     def of(self, runtime: WorldRuntime, period_s: float) -> LeaseDatabase:
         """As this process reaches it."""
@@ -102,6 +106,7 @@ class WorldLease(Lease):
         self._database = database
         self._runtime = runtime
         self._released = database.released
+        runtime.process.detach.append(self._close)
         self._renewing: asyncio.Task[None] | None = None
 
     def _connect(self) -> SharedDatabase:
@@ -112,12 +117,20 @@ class WorldLease(Lease):
     def _read(self) -> LeaseRow:
         db = self._connect()
         self._released = db.released
-        return LeaseRow(db.epoch, db.commits, db.holder, db.until_s - self._clock())
+        return LeaseRow(
+            db.epoch,
+            db.commits,
+            db.holder,
+            db.until_s - self._clock(),
+            locked_period_s=db.locks.get(db.epoch),
+        )
 
-    def _take(self) -> CommitPosition | None:
+    def _take(self, epoch: int, max_left_s: float) -> CommitPosition | None:
         db = self._connect()
-        if self._clock() < db.until_s:
+        if db.epoch != epoch or db.until_s - self._clock() > max_left_s:
             return None
+        if db.until_s > self._clock():
+            db.cut_short[epoch] = db.until_s
         db.epoch, db.holder, db.until_s = db.epoch + 1, self.name, self._clock() + self.period_s
         return CommitPosition(db.epoch, db.commits)
 
@@ -125,7 +138,7 @@ class WorldLease(Lease):
         db = self._connect()
         if (db.epoch, db.holder) != (self.epoch, self.name) or db.commits < self.commits:
             return False
-        db.until_s = self._clock() + self.period_s
+        db.until_s, db.locks[self.epoch] = self._clock() + self.period_s, self.period_s
         return True
 
     def _release(self) -> None:
@@ -165,7 +178,14 @@ class WorldLease(Lease):
             self._renewing.cancel()
 
     def disconnect(self) -> None:
-        """The model keeps no connection."""
+        self._locked = None
+
+    def _close(self) -> None:
+        """The server notices only a connection that is closed, and only if it hears of that."""
+        db = self._database
+        is_noticed = not self._runtime.process.has_vanished and self.name not in db.unreachable_for
+        if is_noticed and db.locks.pop(self.epoch, None) is not None:
+            db.notify()
 
 
 class LeasedStore(Store):
@@ -183,6 +203,18 @@ class LeasedStore(Store):
     def is_deposed(self) -> bool:
         """Whether the lease is really lost, which the backend may not know yet."""
         return self._database.epoch > self.epoch
+
+    @property
+    def must_be_silent(self) -> bool:
+        """A leader that was replaced early cannot know that at once. It can commit nothing, which is what counts."""
+        return self.is_deposed and self._runtime.monotonic() >= self._database.cut_short.get(self.epoch, 0.0)
+
+    @property
+    def is_lease_in_doubt(self) -> bool:
+        return self._lease.is_in_doubt
+
+    def note_progress(self) -> None:
+        self._lease.note_progress()
 
     @property
     def _is_unreachable(self) -> bool:

@@ -6,6 +6,7 @@ from node.backend.node import Node
 from node.runtime.diagnosis.alarm import Alarm, Subject
 from node.runtime.diagnosis.clock import block_time_alarms
 from node.runtime.diagnosis.database import CANNOT_COMMIT, database_unavailable
+from node.runtime.diagnosis.disk import DiskStalled, stalled_disk
 
 FAILING_S = 1.0  # a commit that is retried on a new connection raises no alarm
 STALLED_S = 4.0  # of one commit or read that neither ends nor fails
@@ -26,8 +27,20 @@ class NoFrontend(Alarm, subject=Subject.CLUSTER, caused_by=CANNOT_COMMIT):
     """
 
 
+class TimersStopped(Alarm, subject=Subject.CLUSTER, blocks_readiness=True):
+    """The leader's timers do not finish a tick, so deadlines pass unnoticed. It hands over to a fit standby, and
+    systemd's watchdog restarts it.
+
+    Restart the backend, and report this as a bug with its log.
+    """
+
+
 def cause_alarms(node: Node) -> Iterator[Alarm]:
     yield from node.host.alarms()
+    if why := stalled_disk(node.succession.watermark_write.waiting_s):
+        yield DiskStalled(f"the leader: {why}", "check that volume with `dmesg` and `iostat`", urgent=False)
+    if not node.succession.is_ticking:
+        yield TimersStopped("the leader's timers have stopped", "restart the backend")
     if alarm := database_alarm(node):
         yield alarm
     if (block := node.last_block) is not None and node.config.network != "regtest":

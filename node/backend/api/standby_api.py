@@ -23,7 +23,7 @@ from node.runtime.runtime import Runtime
 
 WAIT_PERIODS = 2  # leases for which a call waits for a leader
 WAIT_MARGIN_S = 5.0
-RETRY_S = 0.25
+RETRY_S = 0.1
 ALARMS_WAIT_S = 3.0  # for the leader's; then the standby answers with its own
 OUTAGE_PATIENCE_S = 3.0
 
@@ -106,7 +106,7 @@ class StandbyApi:
             return error_response("unauthorized", ErrorCode.UNAUTHORIZED, 401)
         if name == "role" and rights is not Rights.ONION:
             holder = self._leader.holder if self._leader else ""
-            return JSONResponse({"role": "standby", "version": release(), "leader": holder})
+            return JSONResponse({"role": "standby", "version": release(), "leader": holder, "epoch": 0})
         call = ForwardedRequest(rights, name, await read_body(request), origin_of(request))
         deliver = self._alarms if name == "alarms" and rights is not Rights.ONION else self._deliver
         answer = await deliver(call, request, held)

@@ -31,6 +31,7 @@ from node.link.messages import (
     HeldSession,
     HeldSessions,
     Hello,
+    LeaderReport,
     LinkRejected,
     LocalHandshakeDone,
     PeerHasChannels,
@@ -38,6 +39,7 @@ from node.link.messages import (
     SessionEnded,
     SessionReady,
     SessionsAdopted,
+    TakenOver,
     ToBackend,
 )
 from node.peer.handshake import HandshakeInitiator
@@ -299,7 +301,12 @@ class FrontendLink(asyncio.Protocol):
         if isinstance(message, Hello) and not self.frontend_id:
             self._hello(message)
             return
-        if not self.frontend_id or isinstance(message, Hello):
+        if isinstance(message, LeaderReport) and not self.frontend_id:  # it takes us for a standby
+            self._ignores_input = True
+            self.write(frames.control(TakenOver(self._identity.epoch)))
+            self.close()
+            return
+        if not self.frontend_id or isinstance(message, Hello | LeaderReport):
             raise MalformedMessage("a frontend says hello first, and once")
         match message:
             case Heartbeat():

@@ -257,6 +257,8 @@ class StaticBackupWriter:
                 seal = partial(self._seal, self._backup_height, self._channel_backups, self._edition)
                 data, timeless = await self._runtime.run_blocking("static backup", seal)
                 self._on_sealed(sha256(timeless), data)  # first: the file or the command may fail
+                if self._command:  # a replaced leader must not overwrite its successor's copy
+                    await self._journal.stored()
                 keep = partial(self._keep, data, timeless)
                 if digest := await self._runtime.run_blocking("static backup", keep):
                     self._delivered = digest

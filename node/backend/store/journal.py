@@ -146,7 +146,7 @@ class Journal:
             self._wake.clear()
             self._is_woken = False
             batch, self._batch = self._batch, _PendingTransaction()
-            if not batch.is_empty:
+            if not batch.is_empty or self._store.is_lease_in_doubt:  # every transaction checks the epoch
                 await self._commit(await batch.statements())
             await self._release((*batch.outputs, *self._closed, *batch.publishes, *batch.replies))
             if not self._wake.is_set():

@@ -1,15 +1,19 @@
 """Leader election: takes the lease at once, or waits as a standby until it is free."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
+from typing import Protocol
+
+from msgspec.structs import replace
 
 from node.backend.store import identity
 from node.backend.store.engine import engine_of
-from node.backend.store.lease_holder import LANE, DatabaseFailure, Lease, LeaseDatabase
+from node.backend.store.lease_holder import LANE, DatabaseFailure, LeaseDatabase, LeaseRow
 from node.backend.store.standby_reports import StandbyReporter
-from node.backend.store.store import Store
+from node.backend.store.store import CommitPosition, Store
 from node.backend.store.watermark import Watermark
+from node.config.fitness import Fitness
 from node.config.model import BackendConfig
 from node.crypto.derivation import node_secret
 from node.crypto.keys import public_key
@@ -17,6 +21,8 @@ from node.errors import Refused
 from node.membership.host_checks import StartCheck
 from node.membership.standby import CurrentLeader, OnWaiting, StandbyMonitor, has_other_backends
 from node.runtime import logs
+from node.runtime.background_write import BackgroundWrite
+from node.runtime.diagnosis.disk import stalled_disk
 from node.runtime.extras import pip_install
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
@@ -24,6 +30,8 @@ from node.wire.ids import NodeId
 # lease periods that a non-standby waits, since a killed predecessor leaves its lease behind
 PATIENCE_PERIODS = 2
 MAX_WAIT_S = 1.0  # between two looks
+SUCCESSOR_S = 3.0  # for which a lease that was handed over is left to the chosen standby
+WATERMARK_WAIT_S = 0.5
 RETRY_S = 0.25
 REJECTED_FOR_S = 2.0  # once may be a server that came up between two questions
 REPEAT_S = 60.0  # a warning that still holds
@@ -31,6 +39,27 @@ REPEAT_S = 60.0  # a warning that still holds
 OnDatabaseError = Callable[[str], None]  # is told why the database cannot be used, and "" once it can
 
 log = logs.get("leadership")
+
+
+class Candidate(Protocol):
+    """What a waiting backend knows beyond the database."""
+
+    @property
+    def fitness(self) -> Fitness | None:
+        """None until it has looked."""
+        ...
+
+    def is_leader_heard(self, epoch: int, within_s: float) -> bool | None:
+        """By any frontend; None if none can tell."""
+        ...
+
+    async def stand_by(self, leader: CurrentLeader, config: BackendConfig) -> None:
+        """After each look at another backend's lease. `config` has the node's settings."""
+        ...
+
+    def stop(self, epoch: int | None) -> None:
+        """The wait is over; with an epoch if this backend leads."""
+        ...
 
 
 async def lead(
@@ -42,6 +71,7 @@ async def lead(
     start_check: StartCheck | None = None,
     on_database_error: OnDatabaseError | None = None,
     database: LeaseDatabase | None = None,
+    candidate: Candidate | None = None,
 ) -> Store:
     """The node's database, once we lead. Raises Refused where it can't be, or another backend leads and goes on.
 
@@ -52,7 +82,9 @@ async def lead(
     waiting.on_database_error = on_database_error
     # A unit that was written before the node had a standby lacks --standby, and would fail after every failover.
     standby = standby or has_other_backends(config)
-    return await waiting.until(_lead(config, runtime, database, waiting, start_check, standby=standby))
+    return await waiting.until(
+        _lead(config, runtime, database, waiting, start_check, candidate, standby=standby)
+    )
 
 
 def _postgres(config: BackendConfig) -> LeaseDatabase:
@@ -69,23 +101,21 @@ async def _lead(
     database: LeaseDatabase,
     waiting: StandbyMonitor,
     start_check: StartCheck | None,
+    candidate: Candidate | None,
     *,
     standby: bool,
 ) -> Store:
     lease, on_error = database.lease, waiting.note_database_error
     patience_s = None if standby else PATIENCE_PERIODS * config.lease_s
-    reporter = None
+    reporter, epoch = None, None
     try:
         known = await _prepare_database(runtime, database, _DatabaseRetries(runtime, patience_s, on_error))
         seed = _checked_seed(config, known, standby=standby)
         reporter = None if seed is None else StandbyReporter(config, runtime, seed, start_check)
-        await _take_lease(
-            database,
-            runtime,
-            _DatabaseRetries(runtime, patience_s, on_error),
-            _StandbyWatermark(config, runtime, None if seed is None else _node_id(seed)),
-            partial(_stand_by, lease, reporter, waiting),
-        )
+        watermark = _StandbyWatermark(config, runtime, None if seed is None else _node_id(seed))
+        election = _Election(runtime, database, watermark, waiting, reporter, candidate)
+        await election.win(_DatabaseRetries(runtime, patience_s, on_error))
+        epoch = lease.epoch
         store = await _open_store(runtime, database)
     except BaseException:
         lease.give_up()
@@ -94,6 +124,8 @@ async def _lead(
     finally:
         if reporter is not None:
             reporter.stop()
+        if candidate is not None:
+            candidate.stop(epoch)
     log.info("leading", epoch=lease.epoch)
     return store
 
@@ -139,24 +171,30 @@ class _StandbyWatermark:
 
     def __init__(self, config: BackendConfig, runtime: Runtime, node_id: NodeId | None) -> None:
         self._watermark = Watermark(config.directory, engine_of(config))
-        self._runtime = runtime
         self._node_id = node_id
-        self._is_behind = False
+        self._last = CommitPosition(0, 0)
+        self.write = BackgroundWrite(runtime, "watermark")
+        self.is_behind = False
 
-    async def saw(self, lease: Lease) -> None:
+    async def saw(self, seen: CommitPosition) -> None:
         """Raises Refused where the watermark cannot be read or written."""
-        if self._node_id is None or not lease.seen.commits:
-            return
-        witness = partial(self._watermark.witness, self._node_id, lease.seen)
-        is_behind = not await self._runtime.run_blocking("watermark", witness)
-        if is_behind and not self._is_behind:
+        if seen.epoch < self._last.epoch or seen.commits < self._last.commits:
+            await self.write.flush(None)  # the file alone keeps a backend from starting on this database
+        self._last = seen
+        if self._node_id is not None and seen.commits:
+            self.write.submit(partial(self._witness, self._node_id, seen))
+            await self.write.flush(WATERMARK_WAIT_S)
+
+    def _witness(self, node_id: NodeId, seen: CommitPosition) -> None:
+        is_behind = not self._watermark.witness(node_id, seen)
+        if is_behind and not self.is_behind:
             log.error(
                 "database_behind",
-                epoch=lease.seen.epoch,
-                commits=lease.seen.commits,
+                epoch=seen.epoch,
+                commits=seen.commits,
                 remedy="put the newest copy back; if another backend has accepted this one, remove DATA_DIR/watermark here",
             )
-        self._is_behind = is_behind
+        self.is_behind = is_behind
 
 
 async def _prepare_database(
@@ -183,17 +221,6 @@ def _node_id(seed: bytes) -> NodeId:
     return NodeId(public_key(node_secret(seed)))
 
 
-async def _stand_by(lease: Lease, reporter: StandbyReporter | None, waiting: StandbyMonitor) -> None:
-    """After each look at a lease that another backend holds. Raises `lease.error`."""
-    if reporter is None:
-        return
-    await reporter.report(lease, LANE)
-    await waiting.saw(
-        CurrentLeader(lease.holder, reporter.record.leaders_api if reporter.record else None),
-        reporter.settings_error,
-    )
-
-
 async def _open_store(runtime: Runtime, database: LeaseDatabase) -> Store:
     try:
         return await runtime.run_blocking(LANE, database.open_store)
@@ -201,34 +228,75 @@ async def _open_store(runtime: Runtime, database: LeaseDatabase) -> Store:
         raise database.explain(error).refusal from error
 
 
-async def _take_lease(
-    database: LeaseDatabase,
-    runtime: Runtime,
-    retries: _DatabaseRetries,
-    witness: _StandbyWatermark,
-    stand_by: Callable[[], Awaitable[None]],
-) -> None:
-    lease, said = database.lease, False
-    while True:
-        try:
+class _Election:
+    """One backend's wait for the lease."""
+
+    def __init__(
+        self,
+        runtime: Runtime,
+        database: LeaseDatabase,
+        watermark: _StandbyWatermark,
+        waiting: StandbyMonitor,
+        reporter: StandbyReporter | None,
+        candidate: Candidate | None,
+    ) -> None:
+        self._runtime = runtime
+        self._lease, self._explain = database.lease, database.explain
+        self._watermark = watermark
+        self._waiting = waiting
+        self._reporter = reporter
+        self._candidate = candidate
+        self._left_until = (0, 0.0)  # an epoch that was handed to another standby, and when that ends
+
+    async def win(self, retries: _DatabaseRetries) -> None:
+        lease, runtime, said = self._lease, self._runtime, False
+        while True:
             try:
-                left_s = await runtime.run_blocking(LANE, lease.attempt)
-            finally:  # the row may have been read before the attempt failed
-                await witness.saw(lease)
-            if left_s is None:
-                return
-            retries.succeeded()
-            if not said:
-                log.info("waiting", leader=lease.holder)
-            said = True
-            if retries.is_over:
-                raise Refused(
-                    f"database: the backend {lease.holder} leads; stop it first, or start this one with --standby"
-                )
-            free_s = runtime.monotonic() + left_s
-            await stand_by()
-            left_s = max(0.0, free_s - runtime.monotonic())
-            await lease.released(runtime, min(left_s + 0.001, MAX_WAIT_S))
-        except database.lease.error as error:
-            await runtime.run_blocking(LANE, lease.disconnect)
-            await retries.failed(database.explain(error))
+                row = await runtime.run_blocking(LANE, lease.look)
+                looked_s = runtime.monotonic()
+                wait_s = lease.free_in_s(row, self._is_heard) or await self._left_to_successor_s(row)
+                try:
+                    if not wait_s and await runtime.run_blocking(LANE, partial(lease.take, row)):
+                        return
+                finally:
+                    await self._watermark.saw(lease.seen)
+                retries.succeeded()
+                if not said:
+                    log.info("waiting", leader=lease.holder)
+                said = True
+                if retries.is_over and row.left_s > 0:
+                    raise Refused(
+                        f"database: the backend {lease.holder} leads; stop it first, or start this one with --standby"
+                    )
+                await self._stand_by()
+                wait_s = max(0.0, looked_s + wait_s - runtime.monotonic())
+                await lease.released(runtime, min(wait_s + 0.001, MAX_WAIT_S))
+            except lease.error as error:
+                await runtime.run_blocking(LANE, lease.disconnect)
+                await retries.failed(self._explain(error))
+
+    def _is_heard(self, epoch: int, within_s: float) -> bool | None:
+        return None if self._candidate is None else self._candidate.is_leader_heard(epoch, within_s)
+
+    async def _left_to_successor_s(self, row: LeaseRow) -> float:
+        if self._reporter is not None and self._left_until[0] != row.epoch:
+            ask = partial(self._reporter.is_for_another, self._lease)
+            if not await self._runtime.run_blocking(LANE, ask):
+                return 0.0
+            self._left_until = row.epoch, self._runtime.monotonic() + SUCCESSOR_S
+        return max(0.0, self._left_until[1] - self._runtime.monotonic())
+
+    async def _stand_by(self) -> None:
+        """After each look at a lease that another backend holds."""
+        reporter, candidate, watermark = self._reporter, self._candidate, self._watermark
+        if reporter is None:
+            return
+        if fitness := None if candidate is None else candidate.fitness:
+            fitness = replace(fitness, disk=fitness.disk or stalled_disk(watermark.write.waiting_s))
+        start_error = "the database is behind its watermark" if watermark.is_behind else ""
+        await reporter.report(self._lease, LANE, fitness, start_error)
+        leader = CurrentLeader(self._lease.holder, reporter.record.leaders_api if reporter.record else None)
+        if candidate is not None:
+            await candidate.stand_by(leader, reporter.in_force)
+        # Also by the membership, which is all that a leader of 0.5.0 reads.
+        await self._waiting.saw(leader, reporter.settings_error or (fitness.chain if fitness else ""))

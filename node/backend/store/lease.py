@@ -2,7 +2,7 @@
 
 Every transaction of the store checks and locks the row (`turn_of`), so none commits outside its epoch.
 Messages between two transactions are fenced by a deadline on our own clock, which is never later than the
-row's.
+row's. The holder's sessions share an advisory lock, which shows at once that its process has ended (decision 100).
 """
 
 import os
@@ -13,7 +13,7 @@ import psycopg
 from node.backend.store.engine import HANDOVER
 from node.backend.store.lease_deadline import RENEW_SHARE
 from node.backend.store.lease_holder import LANE, WENT_BACK, DatabaseFailure, Lease, LeaseRow
-from node.backend.store.postgres_session import END_SESSIONS, session_on
+from node.backend.store.postgres_session import END_SESSIONS, is_pooled, session_on
 from node.backend.store.store import COPY, CommitPosition
 from node.errors import FatalError, Refused
 from node.runtime.periodic_thread import PeriodicThread, since_boot_s
@@ -23,6 +23,7 @@ from node.runtime.runtime import Runtime
 # A write is given up after a renewal interval, so that the lease outlasts one lost connection; but within these limits.
 MIN_WRITE_TIMEOUT_S, MAX_WRITE_TIMEOUT_S = 3.0, 10.0
 RELEASE_TIMEOUT_S = 3.0  # a lease that is not released expires
+LOCK_POLL_S = 0.05
 CHANNEL = "lnnode_lease"
 STORE_NAME, LEASE_NAME = "lnnode store", "lnnode lease"
 
@@ -69,12 +70,22 @@ FIRST_SCHEMA = 2  # on PostgreSQL
 TAKEN, ROLLED_BACK, RUN_OUT = "LN001", "LN002", "LN003"
 
 READ = "SELECT epoch, commits, holder, extract(epoch FROM until - clock_timestamp())::float8 FROM lease"
-LOOK = f"SELECT *, EXISTS (SELECT FROM meta WHERE key = %s) FROM ({READ}) AS term"  # noqa: S608 - constants
+# The lock's two keys are the epoch and the lease period in milliseconds.
+LOCK = "SELECT pg_advisory_lock_shared(%s::int, %s::int)"
+MAX_LOCK_KEY = 2**31 - 1
+# Polled: a standby that queued for the lock would keep a reconnecting leader from getting it.
+IS_UNLOCKED = "SELECT pg_try_advisory_xact_lock(%s::int, %s::int)"
+LOCKED_PERIOD = (
+    "SELECT max(objid::bigint)::float8 / 1000 FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 2 "
+    "AND mode = 'ShareLock' AND classid::bigint = term.epoch "
+    "AND database = (SELECT oid FROM pg_database WHERE datname = current_database())"
+)
+LOOK = f"SELECT *, EXISTS (SELECT FROM meta WHERE key = %s), ({LOCKED_PERIOD}) FROM ({READ}) AS term"  # noqa: S608 - constants
 # Of a predecessor that hangs in the middle of a transaction: it would keep the row locked.
 END_OTHERS = END_SESSIONS + "application_name = %s"
 TAKE = (
     "UPDATE lease SET epoch = epoch + 1, holder = %s, until = clock_timestamp() + make_interval(secs => %s) "
-    "WHERE until <= clock_timestamp() RETURNING epoch, commits"
+    "WHERE epoch = %s AND until <= clock_timestamp() + make_interval(secs => %s) RETURNING epoch, commits"
 )
 # Also once it has run out, as long as nobody took over: the row is locked, so one of the two is first.
 RENEW = (
@@ -117,23 +128,40 @@ class LeaderLease(Lease):
         super().__init__(f"{os.uname().nodename}:{os.getpid()}", period_s, since_boot_s)
         self.servers = PostgresHosts(url)
         self.write_timeout_s = min(max(period_s * RENEW_SHARE, MIN_WRITE_TIMEOUT_S), MAX_WRITE_TIMEOUT_S)
-        self._session = session_on(self.servers, LEASE_NAME, lambda db: db.execute(f"LISTEN {CHANNEL}"))
+        self._session = session_on(self.servers, LEASE_NAME, self._on_connect)
+        self._has_lock = False  # on that session
+        self._awaited_lock: tuple[int, int] | None = None  # the holder's, at the last look
         self._pulse: PeriodicThread | None = None
+
+    def _on_connect(self, db: PostgresConnection) -> None:
+        self._locked, self._has_lock = None, False
+        db.execute(f"LISTEN {CHANNEL}")
+
+    def _lock(self, db: PostgresConnection) -> None:
+        """A pooler's session outlives its client, or ends without it."""
+        keys = _lock_keys(self.epoch, self.period_s)
+        if max(keys) <= MAX_LOCK_KEY and not is_pooled(db):
+            db.execute(LOCK, keys)
 
     def _read(self) -> LeaseRow:
         with self._session.use(self.write_timeout_s) as db:
-            return LeaseRow(*db.execute(LOOK, (HANDOVER,)).fetchall()[0])
+            row = LeaseRow(*db.execute(LOOK, (HANDOVER,)).fetchall()[0])
+        self._awaited_lock = _lock_keys(row.epoch, row.locked_period_s) if row.locked_period_s else None
+        return row
 
-    def _take(self) -> CommitPosition | None:
+    def _take(self, epoch: int, max_left_s: float) -> CommitPosition | None:
         with self._session.use(self.write_timeout_s) as db:
             db.execute(END_OTHERS, (STORE_NAME,))
             # Once the replica has confirmed this, it has all that earlier epochs left unconfirmed.
-            taken = db.execute(TAKE, (self.name, self.period_s)).fetchone()
+            taken = db.execute(TAKE, (self.name, self.period_s, epoch, max_left_s)).fetchone()
         return None if taken is None else CommitPosition(*taken)
 
     def _renew(self) -> bool:
         try:
             with self._session.use(self.write_timeout_s) as db:
+                if not self._has_lock:
+                    self._lock(db)
+                    self._has_lock = True
                 if not db.execute(RENEW, (self.period_s, self.epoch, self.name, self.commits)).rowcount:
                     return False
                 self.servers.prefer(db)  # the store follows the lease
@@ -157,9 +185,14 @@ class LeaderLease(Lease):
         await runtime.run_blocking(LANE, partial(self.wait, timeout_s))
 
     def wait(self, seconds: float) -> None:
-        """Wait until the holder releases the lease, for at most this long."""
+        """Wait until the holder releases the lease or its lock, for at most this long."""
         with self._session.use(seconds + self.write_timeout_s) as db:
-            list(db.notifies(timeout=seconds, stop_after=1))
+            end_s, keys = since_boot_s() + seconds, self._awaited_lock
+            while (left_s := end_s - since_boot_s()) > 0:
+                if list(db.notifies(timeout=min(left_s, LOCK_POLL_S) if keys else left_s, stop_after=1)):
+                    return
+                if keys and db.execute(IS_UNLOCKED, keys).fetchone() == (True,):
+                    return
 
     def read_meta(self, *keys: str) -> dict[str, bytes]:
         with self._session.use(self.write_timeout_s) as db:
@@ -177,6 +210,7 @@ class LeaderLease(Lease):
             self._verify(lambda: LeaseRow(*db.execute(READ).fetchall()[0]), partial(self._mark, db))
         except psycopg.errors.UndefinedTable:
             raise self.lose(WENT_BACK) from None
+        self._lock(db)
 
     def went_back(self, db: PostgresConnection) -> FatalError:
         """Resign after the database lost commits, and mark it as a copy for the other backends."""
@@ -199,6 +233,10 @@ class LeaderLease(Lease):
 
     def _close(self) -> None:
         self._session.close()
+
+
+def _lock_keys(epoch: int, period_s: float) -> tuple[int, int]:
+    return epoch, round(period_s * 1000)
 
 
 def refusal(error: psycopg.Error) -> Refused:

@@ -7,7 +7,18 @@ from node.errors import FatalError
 RENEW_SHARE = 1 / 3  # of the period: two renewals may fail before the lease is in danger
 MARGIN_SHARE = 1 / 10  # of the period: what two clocks may differ in their speed, many times over
 RETRY_SHARE = 1 / 20
+SILENCE_SHARE, MIN_SILENCE_S = 0.18, 1.8
+RENEWALS_PER_SILENCE = 4
 TAKEN_OVER = "another backend took over"
+
+
+def max_silence_s(period_s: float) -> float:
+    """After so long without a renewal, a standby may take the lease of a leader that no frontend hears."""
+    return max(period_s * SILENCE_SHARE, MIN_SILENCE_S)
+
+
+def renewal_interval_s(period_s: float) -> float:
+    return min(period_s * RENEW_SHARE, max_silence_s(period_s) / RENEWALS_PER_SILENCE)
 
 
 class LeaseTimer:
@@ -20,14 +31,19 @@ class LeaseTimer:
         self._deadline_s = 0.0
         self._lost = ""
         self._failure = ""
-        self._looked_s: float | None = None
+        self._renewed_s = 0.0
 
     def holds(self) -> bool:
         """Whether we hold the lease now. Raises FatalError once another backend has taken it."""
         if self._lost:
             raise FatalError(self._lost)
-        self._looked_s = self._clock()
-        return self._looked_s < self._deadline_s
+        return self._clock() < self._deadline_s
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether a standby may have taken the lease before its expiry. Only the database can tell."""
+        silent_s = self._clock() - self._renewed_s
+        return bool(self._failure) or silent_s > max_silence_s(self.period_s) * (1 - MARGIN_SHARE)
 
     @property
     def left_s(self) -> float:
@@ -43,6 +59,7 @@ class LeaseTimer:
 
     def extend(self, asked_s: float) -> None:
         """The database counts from a moment after `asked_s`, so this deadline is the earlier one."""
+        self._renewed_s = asked_s
         self._deadline_s = asked_s + self.period_s * (1 - MARGIN_SHARE)
         self._failure = ""
 

@@ -253,6 +253,13 @@ class PostgresStore(Store):
         return self._lease.holds()
 
     @property
+    def is_lease_in_doubt(self) -> bool:
+        return self._lease.is_in_doubt
+
+    def note_progress(self) -> None:
+        self._lease.note_progress()
+
+    @property
     def lease_left_s(self) -> float | None:
         return self._lease.left_s
 

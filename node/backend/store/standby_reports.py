@@ -1,4 +1,4 @@
-"""A standby's reports to the leader: its release, its settings, and its verdict on a proposed change.
+"""A standby's reports to the leader: its release, settings and fitness, and its verdict on a proposed change.
 
 Through the database, since that is all that the backends of a cluster set up by hand have in common.
 """
@@ -10,16 +10,19 @@ from msgspec.structs import replace
 
 from node.backend.store import identity
 from node.backend.store.lease_holder import Lease
+from node.config.fitness import Fitness
 from node.config.model import BackendConfig
 from node.config.scope import ALIKE_ON_HOSTS, values_of, with_values
 from node.config.stored import (
     PROPOSAL,
     RECORD,
     REPORT_PREFIX,
+    SUCCESSOR,
     SettingsCodec,
     SettingsProposal,
     SettingsRecord,
     StandbyReport,
+    Successor,
 )
 from node.errors import Refused
 from node.membership.host_checks import HostChecks, StartCheck, backend_name
@@ -27,7 +30,7 @@ from node.membership.installation import file_of
 from node.runtime.release import release
 from node.runtime.runtime import Runtime
 
-REPORT_INTERVAL_S = 2.0
+REPORT_INTERVAL_S = 1.0
 HOST_CHECK_INTERVAL_S = 30.0
 QUICK_CHECK_S = 0.2  # a verdict that takes no longer goes into the same report
 
@@ -58,9 +61,10 @@ class StandbyReporter:
         self._checking: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
         self.record: SettingsRecord | None = None  # none under a leader of 0.3.0
+        self.in_force = config  # with the node's settings
         self.settings_error = ""  # why it could not lead with the node's settings
 
-    async def report(self, lease: Lease, lane: str) -> None:
+    async def report(self, lease: Lease, lane: str, fitness: Fitness | None, start_error: str) -> None:
         """While another backend holds the lease. Raises `lease.error`."""
         runtime = self._runtime
         self._watching = self._watching or runtime.spawn(self._watch_host_problems(), "settings")
@@ -71,12 +75,22 @@ class StandbyReporter:
             self._stop_checking()
             self._proposal_id, self._checking = proposal.id, runtime.spawn(self._check(proposal), "settings")
             await asyncio.wait([self._checking], timeout=QUICK_CHECK_S)
-        report = replace(self._report, epoch=lease.found_epoch)
+        report = replace(
+            self._report,
+            epoch=lease.found_epoch,
+            fitness=fitness,
+            start_error=start_error or self.settings_error,
+        )
         if report == self._sent and runtime.monotonic() < self._due_s:
             return
         sealed = self._codec.encode(replace(report, at_s=runtime.now()))
         await runtime.run_blocking(lane, partial(lease.put_meta, REPORT_PREFIX + report.name, sealed))
         self._sent, self._due_s = report, runtime.monotonic() + REPORT_INTERVAL_S
+
+    def is_for_another(self, lease: Lease) -> bool:
+        """Whether the last leader has handed over to another standby. It blocks, and raises `lease.error`."""
+        chosen = self._codec.decode(lease.read_meta(SUCCESSOR).get(SUCCESSOR), Successor)
+        return chosen is not None and chosen.epoch == lease.found_epoch and chosen.name != self._report.name
 
     def stop(self) -> None:
         self._stop_checking()
@@ -93,7 +107,9 @@ class StandbyReporter:
             return
         self.record, self.settings_error = record, ""
         try:
-            with_values(self._config, record.values, "the node's settings do not fit its file")
+            self.in_force = with_values(
+                self._config, record.values, "the node's settings do not fit its file"
+            )
         except Refused as error:
             self.settings_error = str(error)
 

@@ -205,6 +205,14 @@ class Store(ABC):
         """Whether we lead now, and so may send. Raises FatalError once another backend has taken over."""
 
     @property
+    def is_lease_in_doubt(self) -> bool:
+        """Whether only a transaction can show that we still lead."""
+        return False
+
+    def note_progress(self) -> None:  # noqa: B027 - nothing to do without a lease
+        """After the first call, the lease is renewed only while the calls go on."""
+
+    @property
     def lease_left_s(self) -> float | None:
         """How long we lead without another renewal; None where no other backend can lead."""
         return None

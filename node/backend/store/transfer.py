@@ -160,7 +160,7 @@ class _DatabaseMove:
                 copied.add(rows)
             stored = _TableDigest()
             for rows in _batches(target, table):
-                self._postgres.leads()  # also while only SQLite is read
+                self._postgres.note_progress()  # also while only SQLite is read
                 stored.add(rows)
             if stored != copied:
                 raise Refused(
@@ -206,6 +206,6 @@ def _batches(store: Store, table: SqlTable[Any]) -> Iterator[list[Parameters]]:
     )
     rows = store.rows(first.sql)
     while rows:
-        store.leads()  # a lease is renewed only while its holder shows signs of life
+        store.note_progress()  # a lease is renewed only while its holder shows signs of life
         yield [row for row in rows if table is not META or row[0] not in OF_THE_ENGINE]
         rows = store.rows(following.sql, rows[-1][: table.keys])

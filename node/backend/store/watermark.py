@@ -1,6 +1,8 @@
 """Records the database's commit position in a file, to detect an older copy at the start."""
 
 import errno
+import threading
+from collections import defaultdict
 from pathlib import Path
 
 import msgspec
@@ -20,6 +22,10 @@ WARNING = (
     f"Read {GUIDE} first"
 )
 EMPTY = "the database is empty: check that `database` and `data_dir` are what this node last ran with. If they are, "
+
+
+# A write that hangs may outlast the backend or standby that began it.
+_WRITING: defaultdict[Path, threading.Lock] = defaultdict(threading.Lock)
 
 
 class WatermarkRecord(msgspec.Struct, frozen=True):
@@ -85,7 +91,8 @@ class Watermark:
     def _write(self, mark: WatermarkRecord) -> None:
         if mark != self._noted:
             try:
-                write_durably(self._path, msgspec.json.encode(mark) + b"\n")
+                with _WRITING[self._path]:
+                    write_durably(self._path, msgspec.json.encode(mark) + b"\n")
             except OSError as error:
                 if error.errno in (
                     errno.EMFILE,

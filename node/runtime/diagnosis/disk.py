@@ -13,6 +13,7 @@ LOW_PERCENT, LOW_GB = 15, 5  # both must be undercut: a large disk has room belo
 URGENT_PERCENT, URGENT_MB = 3, 250
 FULL_BYTES = 64 << 10  # a commit takes several pages
 LOW_INODES = 1_000
+STALLED_S = 10.0  # of one small write
 MAKE_ROOM = "make room on it, but delete none of the node's files; the database is not harmed"
 
 MAX_COUNT = 1 << 62  # some file systems report all ones for "unlimited"
@@ -41,6 +42,14 @@ class DiskLow(Alarm, subject=Subject.DISK):
     urgent below 3% and 250 MB.
 
     Make room, or enlarge the disk. Look for logs, old backups, and a bitcoind that shares the disk.
+    """
+
+
+class DiskStalled(Alarm, subject=Subject.DISK):
+    """A write to the leader's data directory does not return. On PostgreSQL the node goes on, and hands over to a fit
+    standby.
+
+    Check that volume with `dmesg` and `iostat`.
     """
 
 
@@ -78,6 +87,13 @@ def read_disks(paths: Iterable[Path]) -> list[DiskSpace]:
             disks.setdefault((device, disk.is_read_only), disk)
             break
     return list(disks.values())
+
+
+def stalled_disk(waiting_s: float) -> str:
+    """What to say of a write that has been under way for so long; empty if that is normal."""
+    return (
+        f"a write to its data directory hangs for more than {STALLED_S:g} s" if waiting_s > STALLED_S else ""
+    )
 
 
 def disk_alarms(disks: Iterable[DiskSpace]) -> Iterator[Alarm]:

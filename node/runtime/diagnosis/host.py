@@ -9,7 +9,7 @@ from node.config.model import BackendConfig, FrontendConfig
 from node.config.tower import TowerConfig
 from node.runtime.diagnosis.alarm import Alarm
 from node.runtime.diagnosis.clock import SteadyClock
-from node.runtime.diagnosis.disk import DiskSpace, disk_alarms, read_disks
+from node.runtime.diagnosis.disk import DISK_FAULTS, DiskSpace, disk_alarms, read_disks
 from node.runtime.runtime import SystemRuntime
 
 DISK_TIMEOUT_S = 1.0  # a network file system may never answer
@@ -51,6 +51,11 @@ class HostMonitor:
 
     async def _keep(self, read: DiskReader) -> None:
         self.disks = await read()
+
+    @property
+    def disk_fault(self) -> str:
+        """Why nothing can be written; empty if it can."""
+        return next((alarm.text for alarm in disk_alarms(self.disks) if isinstance(alarm, DISK_FAULTS)), "")
 
     @property
     def jump_s(self) -> float:

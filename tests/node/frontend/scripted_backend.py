@@ -80,6 +80,24 @@ class Heard(list[Any]):
         return await self.until(lambda: found if len(found := self.of(kind)) >= count else [])
 
 
+class _NewLink(asyncio.Protocol):
+    """Closes a link for a standby, as a leader of 0.5.0 does, and hands any other to the backend."""
+
+    def __init__(self, backend: asyncio.Protocol) -> None:
+        self._backend = backend
+
+    def connection_made(self, transport: Any) -> None:
+        self._transport = transport
+
+    def data_received(self, data: bytes) -> None:
+        if b"leader_report" in data:
+            self._transport.abort()
+            return
+        self._transport.set_protocol(self._backend)
+        self._backend.connection_made(self._transport)
+        self._backend.data_received(data)
+
+
 class ScriptedBackend(asyncio.Protocol):
     """One frontend at a time. What it does by itself can be turned off."""
 
@@ -106,7 +124,7 @@ class ScriptedBackend(asyncio.Protocol):
         self._listener: BoundListener | None = None
 
     async def start(self) -> None:
-        self._listener = await self._runtime.listen(self.address, lambda: self)
+        self._listener = await self._runtime.listen(self.address, lambda: _NewLink(self))
 
     def stop(self) -> None:
         if self._listener is not None:

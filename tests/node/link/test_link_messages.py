@@ -45,6 +45,8 @@ SAMPLES: dict[str, m.ControlMessage] = {
         m.PeerHasChannels(1),
         m.DialPolicyChanged(m.DialPolicy("10.0.0.31:9050")),
         m.DrainFrontend(60.0),
+        m.LeaderReport("f1", 7, True, 1.5, True),
+        m.TakenOver(8),
         m.GraphRequest(-1),
         m.GraphSynced(42),
         m.GossipVerdicts(((1, 0), (2, 4))),

@@ -7,7 +7,13 @@ from node.backend.node import Node
 from node.errors import ErrorCode, Invalid, Refused
 from node.link import frames
 from node.link.messages import DRAINS, DrainFrontend
-from node.schema.cluster import BackendInfo, BackendRole, ClusterInfo, FrontendDetails, FrontendInfo
+from node.schema.cluster import (
+    BackendInfo,
+    BackendRole,
+    ClusterInfo,
+    FrontendDetails,
+    FrontendInfo,
+)
 
 MAX_DRAIN_S = 86_400.0
 
@@ -30,12 +36,28 @@ class ClusterHandlers(Handlers):
             for name, each in settings.standbys.items()
         ]
         return [
-            {"name": name, "state": state, "version": version, "differs": settings.differences(name)}
+            {
+                "name": name,
+                "state": state,
+                "version": version,
+                "differs": settings.differences(name),
+                "problems": node.succession.problems(name),
+                "objection": "" if state == "leader" else node.succession.objection(name),
+            }
             for name, state, version in found
         ]
 
+    async def switchover(self, *, to: str, force: bool) -> BackendRole:
+        leader = await self._node.succession.switch_over(to, is_forced=force)
+        return {"role": "standby", "version": self._node.version, "leader": leader, "epoch": 0}
+
     async def role(self) -> BackendRole:
-        return {"role": "leader", "version": self._node.version, "leader": self._node.settings.name}
+        return {
+            "role": "leader",
+            "version": self._node.version,
+            "leader": self._node.settings.name,
+            "epoch": self._node.epoch,
+        }
 
 
 def _cluster_info(node: Node) -> ClusterInfo:

@@ -31,7 +31,13 @@ def resumes(result):
 
 
 @pytest.mark.parametrize(
-    "fault", [wl.HostLoss(for_s=LONG_S), wl.Partition(between=("backend", "database"), for_s=LONG_S)]
+    "fault",
+    [
+        wl.HostLoss(for_s=LONG_S),
+        wl.Partition(between=("backend", "database"), for_s=LONG_S),
+        wl.Partition(between=("backend", "frontends"), for_s=LONG_S),
+        wl.Partition(between=("backend", "bitcoind"), for_s=LONG_S),
+    ],
 )
 def test_the_standby_serves_while_the_leader_cannot(fault):
     result = run(fault)
@@ -39,11 +45,11 @@ def test_the_standby_serves_while_the_leader_cannot(fault):
 
 
 def test_a_standby_that_never_takes_over_is_noticed():
-    attempt = Lease.attempt
+    take = Lease.take
     with planted(
         Lease,
-        "attempt",
-        lambda lease, *a, **k: attempt(lease, *a, **k) if lease.name == "backend" else 1.0,
+        "take",
+        lambda lease, *a, **k: take(lease, *a, **k) if lease.name == "backend" else False,
     ):
         assert resumes(run(wl.HostLoss(for_s=LONG_S))) == [False]
 

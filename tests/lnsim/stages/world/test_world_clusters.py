@@ -34,7 +34,8 @@ def test_the_standby_takes_over_where_it_has_to(name):
 
 def test_a_backend_that_sends_after_losing_its_lease_fails_the_run(monkeypatch):
     monkeypatch.setattr(lease_deadline, "MARGIN_SHARE", -2.0)
-    result = run_world(under(CUT_OFF, topology=PAIR, duration_s=5.0), 11, ORIGIN, QuietDisplay())
+    unheard = wl.Partition(between=("standby", "frontends"), start_s=1.0, for_s=3.0)  # or they leave it
+    result = run_world(under(CUT_OFF, unheard, topology=PAIR, duration_s=5.0), 11, ORIGIN, QuietDisplay())
     assert any("the backend of term 1 speaks to f" in each for each in result.complaints)
 
 

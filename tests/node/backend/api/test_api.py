@@ -122,7 +122,7 @@ def test_only_these_calls_are_not_for_reading() -> None:
         "startpayment", "startpart", "cancelpayment", "deletepayments", "preimages", "importpairs", "resetpairs",
         "withdrawmany", "withdrawfee", "cpfp", "broadcast", "label", "lease", "release", "accounts", "restorebackup",
         "openpsbt", "fundpsbt", "cancelpsbt", "bumpopen", "revoketoken", "splice", "bumpsplice",
-        "getconfig", "setconfig",
+        "getconfig", "setconfig", "switchover",
         "abandonchannel", "walletfundpsbt", "walletsignpsbt", "signbytes", "loglevel", "deleteinvoice",
         "addtower", "removetower", "deactivatetower", "endtowersession",
         "rbf", "abandon", "splitreserve", "descriptors", "rescan", "migratewallet", "finishmigration",

@@ -2,21 +2,25 @@
 
 import asyncio
 import threading
+from contextlib import closing
 
 import psycopg
 import pytest
 from backend_bench import Bench, FastStore
 from lease_steps import LONG_S, expire, led, put, stop_renewing
+from postgres_rig import Relay
 from postgres_server import Server
 from waiting import block_until
 
 from node.backend.store import lease as leases
+from node.backend.store.journal import Journal
 from node.backend.store.lease import LeaderLease
 from node.backend.store.postgres_store import prepare
 from node.backend.store.store import SCHEMA_VERSION, StoreUnavailable
 from node.errors import FatalError, Refused
 from node.link.messages import BackendStopping, Welcome
 from node.runtime.periodic_thread import since_boot_s
+from node.runtime.runtime import SystemRuntime
 
 SHORT_S = 1.0
 
@@ -70,6 +74,98 @@ def test_a_killed_leaders_lease_expires(url):
     assert since_boot_s() - began_s < 4 * SHORT_S
     second.release()
     first.close()
+
+
+def end_sessions(store):
+    """As the kernel does for a process that is killed."""
+    stop_renewing(store)
+    store._session.disconnect()
+    store._lease.disconnect()
+
+
+def is_free(lease, heard):
+    """`heard`: whether a frontend hears the leader."""
+    return lease.free_in_s(lease.look(), lambda *_: heard) == 0
+
+
+def test_a_killed_leaders_lease_is_taken_before_it_expires(url):
+    first, second = led(url, 10 * LONG_S), LeaderLease(url, LONG_S)
+    stop_renewing(first)
+    first._lease.disconnect()
+    assert not is_free(second, heard=None), "one lost connection is no death"
+    end_sessions(first)
+
+    second.wait(10 * LONG_S)
+
+    assert not is_free(second, heard=True)
+    assert is_free(second, heard=None)
+    assert second.take(second.look())
+    with pytest.raises(FatalError, match="took over"):
+        put(first)
+    second.release()
+    first.close()
+
+
+def test_a_lock_that_was_seen_on_another_connection_proves_nothing(url):
+    """A server that restarts has lost every lock."""
+    first, second = led(url), LeaderLease(url, LONG_S)
+    second.look()
+    end_sessions(first)
+    block_until(lambda: not second.look().locked_period_s)
+    second.disconnect()
+    assert not is_free(second, heard=False)
+    second.release()
+    first.close()
+
+
+def test_a_silent_leader_is_replaced_early_only_if_frontends_agree(url, postgres):
+    first, second = led(url), LeaderLease(url, SHORT_S)
+    assert not is_free(second, heard=False), "frontends alone depose nobody"
+    stop_renewing(first)
+    postgres.execute("UPDATE lease SET until = until - interval '10 seconds'", url)
+    assert [is_free(second, heard) for heard in (True, None, False)] == [False, False, True]
+
+    silent = second.look()
+    first._lease._beat()
+    assert not second.take(silent)
+    second.release()
+    first.close()
+
+
+def test_a_leader_without_the_lock_keeps_its_whole_lease(url, postgres):
+    """Behind a pooler, and so does one of 0.5.0."""
+    with closing(Relay(postgres, url, tells_client=True)) as pooler:
+        pooler.hides_process_id = True
+        first, second = led(pooler.url), LeaderLease(url, LONG_S)
+        second.look()
+        end_sessions(first)
+        postgres.execute("UPDATE lease SET until = until - interval '10 seconds'", url)
+        assert not is_free(second, heard=False)
+        second.release()
+        first.close()
+
+
+def test_a_leader_whose_timers_stop_lets_its_lease_expire(url, monkeypatch):
+    monkeypatch.setattr("node.backend.store.lease_holder.MAX_STALL_S", 0.0)
+    store = led(url, SHORT_S)
+    store.note_progress()
+    block_until(lambda: not store.leads())
+    store.close()
+
+
+async def test_a_leader_in_doubt_releases_nothing_without_a_transaction(url, postgres, monkeypatch):
+    monkeypatch.setattr("node.backend.store.lease_deadline.SILENCE_SHARE", 0.0)
+    old, said = led(url), []
+    stop_renewing(old)
+    expire(postgres, url)
+    new, journal = led(url), Journal(SystemRuntime(lambda *_: None), old)
+    monkeypatch.setattr("node.backend.store.lease_deadline.MIN_SILENCE_S", 0.0)
+    journal.publish(lambda: said.append("a transaction"))
+    with pytest.raises(FatalError, match="took over"):
+        await asyncio.wait_for(journal.run(), LONG_S)
+    assert said == []
+    old.close()
+    new.close()
 
 
 def test_a_lease_is_renewed_while_we_live(url):
@@ -138,14 +234,12 @@ def test_a_predecessor_that_hangs_in_a_transaction_does_not_hold_up_its_successo
     hanging.execute("BEGIN")
     hanging.execute(f"SELECT {leases.turn_of(SCHEMA_VERSION)}(%s, 0)", (old.epoch,))
     hanging.execute("INSERT INTO meta VALUES ('half', '')")
-    # by the database's clock the row, as others see it, is over
-    take = leases.TAKE.replace("until <= clock_timestamp()", "true")
-    assert take != leases.TAKE
+    take = leases.TAKE, ("other", LONG_S, old.epoch, LONG_S)
     other = leases.connect(url, leases.LEASE_NAME)
     with pytest.raises(psycopg.errors.LockNotAvailable):
-        other.execute(take, ("other", LONG_S))
+        other.execute(*take)
     other.execute(leases.END_OTHERS, (leases.STORE_NAME,))
-    assert other.execute(take, ("other", LONG_S)).fetchone() == (2, 0)
+    assert other.execute(*take).fetchone() == (2, 0)
 
     with pytest.raises(psycopg.OperationalError):
         hanging.execute("COMMIT")
