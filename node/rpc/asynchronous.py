@@ -1,16 +1,18 @@
 """The asynchronous client of the node's HTTP API, on aiohttp."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing, asynccontextmanager
-from typing import Any, Self
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable
+from contextlib import aclosing, asynccontextmanager, suppress
+from typing import Any, Self, TypeVar
 
 import aiohttp
 from aiohttp.http import HttpProcessingError
 from yarl import URL
 
+from node.rpc import blocking
 from node.rpc.errors import ApiError
 from node.rpc.failover import FAILOVER_S, ApiEndpoints, CallRetries
+from node.rpc.leader_watch import LeaderWatch
 from node.rpc.protocol import (
     ANSWER_S,
     MAX_ANSWER_BYTES,
@@ -29,6 +31,9 @@ MAX_CONNECTIONS = 32  # the backend has room for 64, and other clients need some
 KEEP_ALIVE_S = 2.0
 FAILURES = (aiohttp.ClientError, HttpProcessingError, OSError, ValueError)
 NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
+REPLACED = ConnectionAbortedError("another backend has taken over")
+
+T = TypeVar("T")
 
 
 class AsyncApiConnection:
@@ -51,14 +56,18 @@ class AsyncApiConnection:
             pool, self._pool = self._pool, None
             await pool.close()
 
-    async def call(self, name: str, arguments: Arguments, answer_s: float = ANSWER_S) -> Any:
+    async def call(
+        self, name: str, arguments: Arguments, answer_s: float = ANSWER_S, connect_s: float | None = None
+    ) -> Any:
         """The answer. Raises ApiError, whose cause is the socket's error if there was one."""
-        return self.endpoint.decoded(*await self.post(*request(name, arguments), answer_s))
+        return self.endpoint.decoded(*await self.post(*request(name, arguments), answer_s, connect_s))
 
-    async def post(self, path: str, body: bytes, answer_s: float = ANSWER_S) -> tuple[int, bytes]:
+    async def post(
+        self, path: str, body: bytes, answer_s: float = ANSWER_S, connect_s: float | None = None
+    ) -> tuple[int, bytes]:
         """Status and body, whatever they are. Raises ApiError without them."""
         limits = aiohttp.ClientTimeout(
-            total=min(answer_s, MAX_ANSWER_S), sock_connect=self.endpoint.connect_s
+            total=min(answer_s, MAX_ANSWER_S), sock_connect=connect_s or self.endpoint.connect_s
         )
         try:
             async with self.sent(self._pool, path, body, limits) as response:
@@ -123,12 +132,41 @@ class AsyncApiConnection:
         return bytes(body)
 
 
+class _Abortable:
+    """The waits of one call or stream, which another thread may end with an error."""
+
+    def __init__(self, error: ApiError) -> None:
+        self._error = error
+        self._loop = asyncio.get_running_loop()
+        self._limit: asyncio.Timeout | None = None
+        self._is_aborted = False
+
+    def abort(self) -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            self._loop.call_soon_threadsafe(self._abort)
+
+    def _abort(self) -> None:
+        self._is_aborted = True
+        if self._limit is not None:
+            self._limit.reschedule(0)
+
+    async def wait(self, work: Awaitable[T]) -> T:
+        try:
+            async with asyncio.timeout(0 if self._is_aborted else None) as self._limit:
+                return await work
+        except TimeoutError:
+            raise self._error from None
+        finally:
+            self._limit = None
+
+
 class AsyncFailoverClient:
     """An `AsyncApiConnection` with failover between several addresses."""
 
     def __init__(self, endpoints: ApiEndpoints, max_connections: int = MAX_CONNECTIONS) -> None:
         self._endpoints = endpoints
         self._connections = [AsyncApiConnection(each, max_connections) for each in endpoints.all]
+        self._watch = LeaderWatch(endpoints, blocking.call)
 
     async def __aenter__(self) -> Self:
         for each in self._connections:
@@ -141,11 +179,20 @@ class AsyncFailoverClient:
 
     async def call(self, name: str, arguments: Arguments, answer_s: float = ANSWER_S) -> Any:
         attempts = CallRetries(self._endpoints, name, arguments, asyncio.get_running_loop().time, answer_s)
+        if attempts.needs_leader_first:
+            with attempts.finding_leader():
+                await self.call("role", {}, answer_s)
         while True:
+            connection = self._connections[attempts.index]
+            waits = _Abortable(connection.endpoint.unanswered(f"/{name}", REPLACED))
             try:
-                return await self._connections[attempts.index].call(name, arguments, answer_s)
+                with self._watch.waiting(attempts.index, waits.abort):
+                    answer = await waits.wait(connection.call(name, arguments, answer_s, attempts.connect_s))
             except ApiError as error:
                 await asyncio.sleep(attempts.pause_s(error))
+            else:
+                attempts.answered()
+                return answer
 
     async def lines(self, name: str, arguments: Arguments) -> AsyncGenerator[Any]:
         """Read a stream. It does not fail over once it has begun, since its reader must know that it may have
@@ -154,14 +201,17 @@ class AsyncFailoverClient:
         attempts = CallRetries(self._endpoints, name, arguments, asyncio.get_running_loop().time, FAILOVER_S)
         has_begun = False
         while True:
+            connection = self._connections[attempts.index]
+            waits = _Abortable(connection.endpoint.unreachable(REPLACED))
             try:
-                async with aclosing(self._connections[attempts.index].lines(name, arguments)) as found:
-                    async for line in found:
-                        has_begun = True
-                        yield line
+                async with aclosing(connection.lines(name, arguments)) as found:
+                    with self._watch.waiting(attempts.index, waits.abort):
+                        while True:
+                            line, has_begun = await waits.wait(anext(found)), True
+                            yield line
+            except StopAsyncIteration:
+                return
             except ApiError as error:
                 if has_begun:
                     raise
                 await asyncio.sleep(attempts.pause_s(error))
-            else:
-                return

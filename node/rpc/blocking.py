@@ -7,11 +7,13 @@ import http.client
 import socket
 import time
 from collections.abc import Callable, Generator, Iterator
-from contextlib import closing, contextmanager
-from typing import Any
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
+from functools import partial
+from typing import Any, NamedTuple
 
 from node.rpc.errors import ApiError
 from node.rpc.failover import FAILOVER_S, ApiEndpoints, CallRetries
+from node.rpc.leader_watch import LeaderWatch
 from node.rpc.protocol import (
     ANSWER_S,
     MAX_ANSWER_BYTES,
@@ -26,6 +28,16 @@ from node.rpc.protocol import (
 )
 
 FAILURES = (OSError, ValueError, http.client.HTTPException)
+
+
+class Attempt(NamedTuple):
+    """At one of several addresses. `watched` is given what ends the wait for its answer."""
+
+    connect_s: float | None = None
+    watched: Callable[[Callable[[], None]], AbstractContextManager[object]] = nullcontext
+
+
+ONLY_ATTEMPT = Attempt()
 
 
 class _UnixHttpConnection(http.client.HTTPConnection):
@@ -55,11 +67,12 @@ def call(
     arguments: Arguments,
     answer_s: float = ANSWER_S,
     max_bytes: int = MAX_ANSWER_BYTES,
+    attempt: Attempt = ONLY_ATTEMPT,
 ) -> Any:
     """The answer. Raises ApiError, whose cause is the socket's error if there was one."""
     path, body = request(name, arguments)
     try:
-        with _send_request(endpoint, path, body, answer_s) as (_, response):
+        with _send_request(endpoint, path, body, answer_s, attempt) as (_, response):
             check_not_streamed(path, response.headers.get_content_type())
             return _answer(endpoint, response, max_bytes)
     except FAILURES as error:
@@ -67,11 +80,15 @@ def call(
 
 
 def lines(
-    endpoint: ApiEndpoint, name: str, arguments: Arguments, silence_s: Callable[[], float] = lambda: SILENCE_S
+    endpoint: ApiEndpoint,
+    name: str,
+    arguments: Arguments,
+    silence_s: Callable[[], float] = lambda: SILENCE_S,
+    attempt: Attempt = ONLY_ATTEMPT,
 ) -> Generator[Any]:
     """A stream, until the node ends it. `silence_s()` is how long to wait for the next line. Raises ApiError."""
     try:
-        with _send_request(endpoint, *request(name, arguments), ANSWER_S) as (sock, response):
+        with _send_request(endpoint, *request(name, arguments), ANSWER_S, attempt) as (sock, response):
             if response.status != OK:
                 _answer(endpoint, response, MAX_LINE_BYTES)
             while line := response.readline(MAX_LINE_BYTES):
@@ -88,14 +105,25 @@ class BlockingFailoverClient:
     def __init__(self, endpoints: ApiEndpoints, clock: Callable[[], float]) -> None:
         self._endpoints = endpoints
         self._clock = clock
+        self._watch = LeaderWatch(endpoints, call)
+
+    def _attempt(self, attempts: CallRetries) -> Attempt:
+        return Attempt(attempts.connect_s, partial(self._watch.waiting, attempts.index))
 
     def call(self, name: str, arguments: Arguments, answer_s: float = ANSWER_S) -> Any:
         attempts = CallRetries(self._endpoints, name, arguments, self._clock, answer_s)
+        if attempts.needs_leader_first:
+            with attempts.finding_leader():
+                self.call("role", {}, answer_s)
         while True:
+            endpoint = self._endpoints.all[attempts.index]
             try:
-                return call(self._endpoints.all[attempts.index], name, arguments, answer_s)
+                answer = call(endpoint, name, arguments, answer_s, attempt=self._attempt(attempts))
             except ApiError as error:
                 time.sleep(attempts.pause_s(error))
+            else:
+                attempts.answered()
+                return answer
 
     def lines(
         self, name: str, arguments: Arguments, silence_s: Callable[[], float] = lambda: SILENCE_S
@@ -105,8 +133,9 @@ class BlockingFailoverClient:
         """
         attempts, has_begun = CallRetries(self._endpoints, name, arguments, self._clock, FAILOVER_S), False
         while True:
+            endpoint = self._endpoints.all[attempts.index]
             try:
-                with closing(lines(self._endpoints.all[attempts.index], name, arguments, silence_s)) as found:
+                with closing(lines(endpoint, name, arguments, silence_s, self._attempt(attempts))) as found:
                     for line in found:
                         has_begun = True
                         yield line
@@ -120,18 +149,26 @@ class BlockingFailoverClient:
 
 @contextmanager
 def _send_request(
-    endpoint: ApiEndpoint, path: str, body: bytes, timeout_s: float
+    endpoint: ApiEndpoint, path: str, body: bytes, timeout_s: float, attempt: Attempt
 ) -> Iterator[tuple[socket.socket, http.client.HTTPResponse]]:
-    with closing(connection_to(endpoint, min(timeout_s, endpoint.connect_s or timeout_s))) as connection:
+    connect_s = attempt.connect_s or endpoint.connect_s or timeout_s
+    with closing(connection_to(endpoint, min(timeout_s, connect_s))) as connection:
         try:
             connection.connect()
         except FAILURES as error:
             raise endpoint.unreachable(error) from error
         sock = connection.sock
         sock.settimeout(min(timeout_s, MAX_ANSWER_S))
-        connection.request("POST", path, body, endpoint.headers)
-        with connection.getresponse() as response:
-            yield sock, response
+        with attempt.watched(partial(_shut_down, sock)):
+            connection.request("POST", path, body, endpoint.headers)
+            with connection.getresponse() as response:
+                yield sock, response
+
+
+def _shut_down(sock: socket.socket) -> None:
+    """From another thread. Below TLS, whose own `shutdown` would let a write go on in the clear."""
+    with suppress(OSError):
+        socket.socket.shutdown(sock, socket.SHUT_RDWR)
 
 
 def _answer(endpoint: ApiEndpoint, response: http.client.HTTPResponse, max_bytes: int) -> Any:

@@ -1,6 +1,7 @@
 """Failover between several API addresses of one node: which to try next, and which calls to retry."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 
 from msgspec.structs import replace
 
@@ -9,8 +10,10 @@ from node.rpc.protocol import ApiAccess, ApiEndpoint, Arguments
 
 MAX_ADDRESSES = 16
 FAILOVER_S = 30.0  # for which a call looks for a leader: three times the default lease
-CONNECT_S = 3.0  # for each of several addresses, since a host that is down answers nothing
-PAUSE_S = 0.25  # after every address has failed
+# For each of several addresses, since a host that is down answers nothing: in the first round, and later.
+FIRST_CONNECT_S, CONNECT_S = 0.8, 3.0
+IDLE_S = 1.0  # without an answer; the leader may have been replaced since
+PAUSE_S = 0.1  # after every address has failed
 # These change nothing, so they are repeated when their answer is lost.
 REPEATABLE = frozenset(
     {
@@ -42,6 +45,7 @@ class ApiEndpoints:
         connect_s = CONNECT_S if len(addresses) > 1 else None
         self.all = [ApiEndpoint(replace(api, address=each), field, connect_s) for each in addresses]
         self.first = 0
+        self.answered_s: float | None = None
 
     @property
     def address(self) -> str:
@@ -68,6 +72,31 @@ class CallRetries:
         self._failures: dict[int, ApiError] = {}
         self._unknown: OutcomeUnknown | None = None
         self.index = endpoints.first
+
+    @property
+    def connect_s(self) -> float | None:
+        count = len(self._endpoints.all)
+        return None if count == 1 else FIRST_CONNECT_S if self._count < count else CONNECT_S
+
+    @property
+    def needs_leader_first(self) -> bool:
+        """A call that cannot be repeated must not go to a leader that froze while this client was idle."""
+        answered_s = self._endpoints.answered_s
+        is_idle = answered_s is not None and self._clock() - answered_s > IDLE_S
+        return is_idle and len(self._endpoints.all) > 1 and not (self._is_read or self._has_key)
+
+    @contextmanager
+    def finding_leader(self) -> Iterator[None]:
+        """Around a call that only reads. Whatever else is wrong, the call itself reports."""
+        try:
+            yield
+        except ApiError as error:
+            if isinstance(error, Unreachable):
+                raise
+        self.index = self._endpoints.first
+
+    def answered(self) -> None:
+        self._endpoints.answered_s = self._clock()
 
     def pause_s(self, error: ApiError) -> float:
         """After a failure: the time to wait before the attempt at `index`. Raises the call's error if there is none."""

@@ -12,13 +12,23 @@ from node.client import AsyncClient, Client
 from node.rpc import failover
 from node.rpc.errors import AlreadyExists, InvalidArgument, NotFound, OutcomeUnknown, Unreachable
 
-LOST = None
+LOST, SILENT = None, "silent"
 OK = 200, {"done": True}
 STANDS_BY = 503, {"error": "this backend stands by", "code": "not_leader"}
 
 
+def role(name, epoch=0):
+    return 200, {"role": name, "epoch": epoch}
+
+
 @pytest.fixture
-async def backends(tmp_path):
+def roles():
+    """What each server answers to `role`, by its number."""
+    return {}
+
+
+@pytest.fixture
+async def backends(tmp_path, roles):
     """Starts one server for each list of answers, the last of which it repeats; gives addresses and the calls made."""
     servers, calls = [], []
 
@@ -26,9 +36,14 @@ async def backends(tmp_path):
         for number, script in enumerate(scripts):
 
             async def serve(reader, writer, number=number, script=script):
-                await reader.readuntil(b"}")
-                calls.append(number)
-                if (answer := script.pop(0) if len(script) > 1 else script[0]) is not LOST:
+                if b"/role " in await reader.readuntil(b"}"):
+                    answer = roles.get(number, role("standby"))
+                else:
+                    calls.append(number)
+                    answer = script.pop(0) if len(script) > 1 else script[0]
+                if answer is SILENT:
+                    await reader.read()
+                elif answer is not LOST:
                     body = json.dumps(answer[1]) + "\n"
                     head = f"HTTP/1.1 {answer[0]} \r\nContent-Length: {len(body)}\r\nConnection: close"
                     writer.write(f"{head}\r\n\r\n{body}".encode())
@@ -124,3 +139,38 @@ def test_addresses_are_checked_and_a_path_may_hold_a_comma():
 
 def test_only_reads_are_repeated_without_a_key():
     assert failover.REPEATABLE <= READS
+
+
+@pytest.mark.parametrize("former", [SILENT, role("leader", 1)], ids=["frozen", "cut off"])
+async def test_a_call_leaves_a_replaced_leader_and_moves_no_money_twice(backends, roles, kind, former):
+    addresses, calls = await backends([SILENT], [OK])
+    roles |= {0: former, 1: role("leader", 2)}
+    assert (await ask(kind(addresses), "getinfo"), calls) == (OK[1], [0, 1])
+    with pytest.raises(OutcomeUnknown) as caught:
+        await ask(kind(addresses), "withdraw")
+    assert calls == [0, 1, 0]
+    assert not isinstance(caught.value.__cause__, TimeoutError)
+
+
+async def test_a_long_call_through_a_standby_is_left_alone(backends, roles, kind, monkeypatch):
+    monkeypatch.setattr("node.rpc.leader_watch.INTERVAL_S", 0.02)
+    addresses, calls = await backends([SILENT], [OK])
+    roles[1] = role("leader", 2)
+    with pytest.raises(OutcomeUnknown, match="timed out"):
+        await ask(kind(addresses, timeout_s=0.4), "getinfo")
+    assert calls == [0]
+
+
+async def test_an_idle_client_finds_the_leader_before_it_moves_money(backends, roles, kind, monkeypatch):
+    monkeypatch.setattr(failover, "IDLE_S", -1.0)
+    addresses, calls = await backends([OK, SILENT], [OK])
+    await ask(client := kind(addresses), "getinfo")
+    roles |= {0: SILENT, 1: role("leader", 2)}
+    assert (await ask(client, "withdraw"), calls) == (OK[1], [0, 1])
+
+
+async def test_a_stream_leaves_a_frozen_leader(backends, roles):
+    addresses, _ = await backends([SILENT], [OK])
+    roles |= {0: SILENT, 1: role("leader", 2)}
+    assert [line async for line in AsyncClient(addresses).stream("events")] == [OK[1]]
+    assert await asyncio.to_thread(list, Client(addresses).stream("events")) == [OK[1]]
