@@ -1,10 +1,19 @@
 """Repeats a blocking write without waiting for it, since a stalled disk may never answer."""
 
 import asyncio
+import threading
 from collections.abc import Callable
+from functools import cache
+from pathlib import Path
 
 from node.errors import Refused
 from node.runtime.runtime import Runtime
+
+
+@cache
+def lock_of(_path: Path) -> threading.Lock:
+    """One for the whole process: a write that hangs may outlast whoever began it."""
+    return threading.Lock()
 
 
 class BackgroundWrite:

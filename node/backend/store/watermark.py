@@ -1,8 +1,6 @@
 """Records the database's commit position in a file, to detect an older copy at the start."""
 
 import errno
-import threading
-from collections import defaultdict
 from pathlib import Path
 
 import msgspec
@@ -11,6 +9,7 @@ from node.backend.store.damage import GUIDE
 from node.backend.store.identity import write_durably
 from node.backend.store.store import CommitPosition
 from node.errors import FatalError, Refused
+from node.runtime.background_write import lock_of
 from node.wire.ids import NodeId
 
 FILE = "watermark"
@@ -22,10 +21,6 @@ WARNING = (
     f"Read {GUIDE} first"
 )
 EMPTY = "the database is empty: check that `database` and `data_dir` are what this node last ran with. If they are, "
-
-
-# A write that hangs may outlast the backend or standby that began it.
-_WRITING: defaultdict[Path, threading.Lock] = defaultdict(threading.Lock)
 
 
 class WatermarkRecord(msgspec.Struct, frozen=True):
@@ -91,7 +86,7 @@ class Watermark:
     def _write(self, mark: WatermarkRecord) -> None:
         if mark != self._noted:
             try:
-                with _WRITING[self._path]:
+                with lock_of(self._path):
                     write_durably(self._path, msgspec.json.encode(mark) + b"\n")
             except OSError as error:
                 if error.errno in (
