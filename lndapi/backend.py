@@ -39,13 +39,13 @@ class BackendClient:
     def __init__(self, address: str, password: str = "", authority: str = "") -> None:
         """Raises Refused."""
         try:
-            self._connection = AsyncFailoverClient(
-                ApiEndpoints(ApiAccess(address, password, authority), "api"), MAX_CONNECTIONS
-            )
+            endpoints = ApiEndpoints(ApiAccess(address, password, authority), "api")
         except InvalidArgument as error:
             if isinstance(error.__cause__, OSError):
                 raise Refused(f"api_authority: {error}") from error
             raise
+        self._connection = AsyncFailoverClient(endpoints, MAX_CONNECTIONS)
+        self.uses_tls = any(each.tls for each in endpoints.all)
         self._streaming = Counter[str]()
 
     async def __aenter__(self) -> Self:

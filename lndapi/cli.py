@@ -3,11 +3,14 @@
 import asyncio
 import datetime as dt
 import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from lndapi.authority import FollowedAuthority
 from lndapi.authorization import MAX_CALLS, CallAuthorizer
 from lndapi.backend import BackendClient
 from lndapi.config import Config
@@ -19,6 +22,7 @@ from lndapi.rest import application
 from lndapi.websockets import WebSocketServer
 from node.config.loading import load
 from node.errors import Refused
+from node.inputs.addresses import expand_home
 from node.inputs.console import REFUSED, reporting
 from node.inputs.help_page import HelpCommand
 from node.inputs.settings import documented_defaults
@@ -64,12 +68,29 @@ def run(
     asyncio.run(_serve(settings))
 
 
+@asynccontextmanager
+async def _backend(settings: Config) -> AsyncIterator[BackendClient]:
+    backend = BackendClient(settings.api, settings.api_password, settings.api_authority)
+    if not backend.uses_tls:
+        async with backend:
+            yield backend
+        return
+    CredentialFiles(settings.place, "")  # refuses the directory of a real LND
+    authority = FollowedAuthority(expand_home(settings.api_authority, "api_authority"), settings.place)
+    async with BackendClient(settings.api, settings.api_password, str(authority.path)) as backend:
+        following = asyncio.create_task(authority.follow(backend), name="authority")
+        try:
+            yield backend
+        finally:
+            following.cancel()
+
+
 async def _serve(settings: Config) -> None:
     rpc_server = _rpc_server() if settings.rpc_listen else None
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    async with BackendClient(settings.api, settings.api_password, settings.api_authority) as backend:
+    async with _backend(settings) as backend:
         network = await _network(backend, settings.api, stop)
         if network is None:
             return

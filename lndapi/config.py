@@ -18,7 +18,10 @@ class Config(ConfigSection, frozen=True):
     ] = "unix:~/.lnnode/api.sock"
     api_password: Annotated[str, about("The backend's API password. LNNODE_API_PASSWORD also sets it.")] = ""
     api_authority: Annotated[
-        str, about("Path of the CA certificate (authority.pem), if the backend's API uses TLS.")
+        str,
+        about(
+            "Path of the CA certificate (authority.pem), if the backend's API uses TLS. A copy in `directory` follows `lnnode certs rotate`."
+        ),
     ] = ""
     listen: Annotated[str, about("Address of the REST interface.")] = "127.0.0.1:8080"
     rpc_listen: Annotated[

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import structlog
@@ -64,10 +65,12 @@ class RosterFollower:
         self._skipped: dict[str, str] = {}
         self._log = structlog.get_logger()
 
-    async def run(self, retarget: Callable[[tuple[TargetConfig, ...]], None]) -> None:
+    async def run(
+        self, retarget: Callable[[tuple[TargetConfig, ...]], None], trouble: Callable[[], str] = str
+    ) -> None:
         while True:
             try:
-                roster = await run_in_thread(self._member.sync, 2 * LIMIT_S)
+                roster = await run_in_thread(partial(self._member.sync, trouble()), 2 * LIMIT_S)
             except (PermanentError, TransientError, TimeoutError) as error:
                 self._failed(str(error) or "the backend took too long")
             else:

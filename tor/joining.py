@@ -166,9 +166,11 @@ class MembershipClient:
         """Fetch the leader's roster. Nothing is written, and the leader does not count it as a sign of life."""
         return self._call("sync", {"trusts": self.trusts(), "probe": True}, LntorRoster)
 
-    def sync(self) -> LntorRoster:
-        """Follow the leader's roster, and renew the certificate when it says so."""
-        roster = self._call("sync", {"trusts": self.trusts(), "version": self._version}, LntorRoster)
+    def sync(self, trouble: str = "") -> LntorRoster:
+        """Follow the leader's roster, and renew the certificate when it says so. `trouble`: why we serve no peer."""
+        roster = self._call(
+            "sync", {"trusts": self.trusts(), "version": self._version, "trouble": trouble}, LntorRoster
+        )
         self._store(roster)
         if roster.renew:
             key = ec.generate_private_key(ec.SECP256R1())

@@ -64,7 +64,7 @@ class LntorServer:
             self._spawn(self._tick())
             self._spawn(feed_watchdog())
             if self.follower:
-                self._spawn(self.follower.run(self._follow))
+                self._spawn(self.follower.run(self._follow, lambda: status.trouble(self.state)))
             if self.config.service.watch_key_s:
                 self._spawn(self._key_watch.run(self._served_address, self.post))
             for endpoint in endpoints:

@@ -48,6 +48,19 @@ def status(
     }
 
 
+def trouble(state: ServiceState) -> str:
+    """Why the onion service reaches no frontend; empty if it does."""
+    if not state.connected:
+        return "Tor does not answer on its control port"
+    if state.targets and all(each.up is False for each in state.targets):
+        return "it reaches no frontend"
+    return (
+        f"Tor does not serve the onion address: {state.problem}"
+        if state.serving is None and state.problem
+        else ""
+    )
+
+
 def text(picture: dict[str, Any]) -> str:
     """The status as text."""
     tor = picture["tor"]

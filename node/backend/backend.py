@@ -167,7 +167,10 @@ class Backend(Node):
         await self.chain.stress.refresh_limit()  # else the first HTLCs would meet an empty wallet
         await self._open_ports()
         await self.settings.take_own_file()
+        if self.membership.is_managed:
+            self._tasks.append(spawn(self.redundancy.watch_addresses(), "own addresses"))
         if self.store.has_reports:
+            self._tasks.append(spawn(self.redundancy.watch_replication(), "replication"))
             self._tasks.append(spawn(self.settings.try_backup(self.settings.name), "settings"))
         log.info("started", node_id=self.node_id.hex(), height=tip.height, channels=len(self.channels.by_id))
 

@@ -53,6 +53,7 @@ from node.backend.peers.messenger import OnionMessenger
 from node.backend.peers.switchboard import Switchboard
 from node.backend.peers.uptime import UptimeRecorder
 from node.backend.recovery.recovery import ChannelRecovery
+from node.backend.redundancy import RedundancyMonitor
 from node.backend.relay.circuits import CircuitMap
 from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.settings import NodeSettings
@@ -361,6 +362,14 @@ class Node:
         dialler, members = TowerDialler(runtime, config, seed, self.chain_hash), self.membership.towers
         self.towers = TowerClient(
             runtime, journal, self.store, channels, dialler, lambda: self.chain.shutdown_script, members
+        )
+        self.redundancy = RedundancyMonitor(
+            runtime,
+            self.store,
+            self.switchboard,
+            self.node_id,
+            lambda: self.announcer.addresses,
+            config.network,
         )
         self.traffic = TrafficHistory(runtime.monotonic, self.switchboard.links)
         # last of those with commit hooks: its rows join only a transaction that has others

@@ -20,6 +20,8 @@ from node.runtime.socket_files import is_listened_on
 from node.runtime.tls import mutual as tls
 from node.runtime.tls.certificates import MemberRole
 
+DIAL_S = 5.0  # for frontends to learn of a standby, and dial it
+
 log = logs.get("leadership")
 
 
@@ -42,6 +44,7 @@ class Standby:
         self._listener: BoundListener | None = None
         self._tls: tls.MutualTls | None = None
         self._last_error = ""
+        self._dialled_by_s = float("inf")
 
     @property
     def is_listening(self) -> bool:
@@ -56,7 +59,8 @@ class Standby:
             height=self._probe.height,
             probes=self._probe.count,
             disk=self._host.disk_fault,
-            frontends=self._links.frontends if self.is_listening else None,
+            frontends=self._links.frontends
+            or (() if self._runtime.monotonic() > self._dialled_by_s else None),
         )
 
     def is_leader_heard(self, epoch: int, within_s: float) -> bool | None:
@@ -82,6 +86,7 @@ class Standby:
         try:
             self._tls = self._tls or tls.load(config.tls, MemberRole.BACKEND, runtime.now)
             self._listener = await runtime.listen(config.link_address, self._links.accept, tls=self._tls)
+            self._dialled_by_s = runtime.monotonic() + DIAL_S
             if config.link_group_access:
                 share_with_group(config.link_address)
         except Refused as error:

@@ -5,6 +5,7 @@ from typing import Annotated
 from node.config.cluster import ClusterConfig
 from node.config.section import ConfigSection, about
 
+PER_ADDRESS = 20
 BIND = r"^[\w.:\[\]-]*:[0-9]{1,5}( v6only)?\Z"
 PATH = r"^/[^\s\"'#\\$]+\Z"  # must be one word in haproxy.cfg
 
@@ -20,3 +21,9 @@ class BalancerConfig(ConfigSection, frozen=True, kw_only=True):
     haproxy_config: Annotated[str, about("The file that is kept current.", pattern=PATH)]
     socket: Annotated[str, about("Path of HAProxy's runtime API.", pattern=PATH)]
     unit: Annotated[str, about("HAProxy's systemd unit. If empty, HAProxy runs as a child process.")] = ""
+    max_connections_per_address: Annotated[
+        int,
+        about(
+            "Connections at a time from one IP address. Half as many again may begin in ten seconds.", ge=1
+        ),
+    ] = PER_ADDRESS

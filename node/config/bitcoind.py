@@ -1,6 +1,7 @@
 """The `bitcoind` section: the primary bitcoind, and the fallbacks for when it is down or behind."""
 
 from typing import Annotated, Any
+from urllib.parse import urlsplit
 
 from node.config.section import ConfigSection, about
 from node.errors import Refused
@@ -46,6 +47,10 @@ class BitcoindConfig(ConfigSection, frozen=True):
             max_length=MAX_FALLBACKS,
         ),
     ] = ()
+
+    @property
+    def hosts(self) -> tuple[str, ...]:
+        return tuple(urlsplit(each.url).hostname or "" for each in self.by_field.values())
 
     @property
     def by_field(self) -> "dict[str, BitcoindConfig | BitcoindFallbackConfig]":

@@ -301,6 +301,7 @@ class StandbyReport(Struct, frozen=True):
     obstacles: dict[str, str] | None = None
     fitness: Fitness | None = None
     start_error: str = ""  # why it would exit instead of leading
+    bitcoinds: tuple[str, ...] = ()  # their hosts
 
     @property
     def backend_file(self) -> BackendFile:

@@ -73,7 +73,10 @@ async def _member(
         yield warn(f"{name}: is down, and leaves the membership after {after_s} s", remedy)
         return
     if member["state"] == "down":
-        yield bad(f"{name}: is down", f"run `lnnode doctor` on {member['host']}, or `lnnode remove {name}`")
+        why = f": {printable(member['trouble'])}" if member.get("trouble") else ""
+        yield bad(
+            f"{name}: is down{why}", f"run `lnnode doctor` on {member['host']}, or `lnnode remove {name}`"
+        )
         return
     if member["expires_s"] and (days := (member["expires_s"] - now_s) / DAY_S) < MIN_DAYS:
         yield warn(f"{name}: its certificate expires in {days:.0f} days", f"lnnode certs renew {name}")

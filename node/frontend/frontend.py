@@ -59,6 +59,7 @@ from node.wire.features import Features
 
 TICK_INTERVAL_S = BEAT_INTERVAL_S
 REFUSED_HOLD_S = 3.0  # time for a few retries: another of the backends may be the leader
+CUT_OFF_TICKS = 3  # likewise, in a row; then the peers are better off at another frontend
 MAX_EARLY = 500  # sockets that wait for a backend to run their handshake: about a second's worth
 MAX_UNREAD_BYTES = 64 << 20  # written for strangers and not read by them, all together
 MAX_PONG_SIZE = 256  # requested in our pings: cheap cover traffic
@@ -144,6 +145,7 @@ class Frontend:
         self.listening = asyncio.Event()
         self._opening = asyncio.Lock()
         self._hold_until_s: float | None = None  # while sessions wait for a backend to adopt them
+        self._cut_off_ticks = 0
         self._early: dict[int, PeerConnection] = {}  # connected while there was no backend
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -275,11 +277,13 @@ class Frontend:
         """Close held sessions after a timeout. No peer can be served without a backend, and other frontends
         may have one.
         """
+        is_cut_off = not self.uplink.is_up and (self.uplink.is_unheard or self._standbys.is_cut_off)
+        self._cut_off_ticks = self._cut_off_ticks + 1 if is_cut_off else 0
         if self._hold_until_s is None:
             return
         if self.uplink.is_up and not any(c.suspended for c in self.connections.values()):
             self._hold_until_s = None
-        elif now_s > self._hold_until_s:
+        elif now_s > self._hold_until_s or self._cut_off_ticks >= CUT_OFF_TICKS:
             self._end_held("backend lost")
             if not self.uplink.is_up:
                 self._close_port()

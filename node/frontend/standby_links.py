@@ -9,11 +9,12 @@ from node.errors import MalformedMessage
 from node.frontend.uplink import CONNECT_TIMEOUT_S, BackendLink
 from node.link import frames
 from node.link.heartbeats import STANDBY_TIMEOUT_S
-from node.link.messages import TakenOver
+from node.link.messages import Heartbeat, TakenOver
 from node.runtime.runtime import Runtime
 from node.runtime.tls.mutual import MutualTls
 
 REPORT_INTERVAL_S = 0.25
+TOGETHER_S = 2.0  # two links whose last heartbeats are so close fell silent by one fault
 
 
 class StandbyLinks:
@@ -22,6 +23,15 @@ class StandbyLinks:
         self._uplink = uplink
         self._tls = tls
         self._links: dict[str, tuple[_StandbyLink, asyncio.Task[None]]] = {}
+        self.heard_s = float("-inf")  # any standby's last heartbeat
+        self.is_leader_heard = False  # as that said
+
+    @property
+    def is_cut_off(self) -> bool:
+        """While the leader is silent: whether the fault is at our end, so that no takeover will help."""
+        if self._runtime.monotonic() - self.heard_s < TOGETHER_S:
+            return self.is_leader_heard
+        return abs(self.heard_s - self._uplink.leader_heard_s) < TOGETHER_S
 
     def on_tick(self, addresses: Sequence[str]) -> None:
         """Dial the backends that have no link. A standby of 0.5.0 does not listen, which is no error."""
@@ -31,7 +41,7 @@ class StandbyLinks:
                 del self._links[address]
         for address in addresses if len(addresses) > 1 else ():
             if address not in self._links and address != self._uplink.leader_address:
-                link = _StandbyLink(self._runtime, self._uplink, address)
+                link = _StandbyLink(self._runtime, self, self._uplink, address)
                 self._links[address] = link, self._runtime.spawn(link.run(self._tls), "standby link")
 
     def report(self) -> None:
@@ -44,7 +54,8 @@ class StandbyLinks:
 
 
 class _StandbyLink(asyncio.Protocol):
-    def __init__(self, runtime: Runtime, uplink: BackendLink, address: str) -> None:
+    def __init__(self, runtime: Runtime, links: StandbyLinks, uplink: BackendLink, address: str) -> None:
+        self._links = links
         self._runtime = runtime
         self._uplink = uplink
         self._address = address
@@ -80,14 +91,18 @@ class _StandbyLink(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._transport = None
+        if self._has_heard and self._runtime.monotonic() - self._heard_s < TOGETHER_S:  # closed, not silent
+            self._links.heard_s = float("-inf")
 
     def data_received(self, data: bytes) -> None:
         self._heard_s, self._has_heard = self._runtime.monotonic(), True
         try:
             for kind, body in self._reader.receive(data):
-                if kind == frames.CONTROL and isinstance(
-                    message := frames.decode_to_frontend(body), TakenOver
-                ):
-                    self._uplink.follow(self._address, message.epoch)
+                match frames.decode_to_frontend(body) if kind == frames.CONTROL else None:
+                    case TakenOver(epoch):
+                        self._links.heard_s = float("-inf")
+                        self._uplink.follow(self._address, epoch)
+                    case Heartbeat(is_leader_heard=is_heard):
+                        self._links.heard_s, self._links.is_leader_heard = self._heard_s, is_heard
         except MalformedMessage:
             self._abort()

@@ -62,6 +62,7 @@ from node.wire.features import Feature, Features
 
 CONNECT_TIMEOUT_S = 3.0  # a host that is down sends no reset
 WELCOME_TIMEOUT_S = 3.0  # after connecting; a live backend answers in milliseconds
+UNECHOED_S = 1.8  # of heartbeats from a backend that echoes none of ours: it cannot hear us
 FOLLOW_S, FOLLOW_PAUSE_S = 5.0, 0.04  # for how long and how often only a new leader is dialled
 # Acks only open the backend's windows, and each costs both processes a system call. So they wait for the next
 # heartbeat, unless all sessions together have received this share of one session's window.
@@ -121,6 +122,8 @@ class BackendLink(asyncio.Protocol):
         self.addresses: tuple[str, ...] = ()
         self.capabilities: tuple[str, ...] = ()
         self.heard_s = 0.0
+        self.leader_heard_s = 0.0  # its last heartbeat
+        self._echoed_s = float("inf")
         self._beat_s = 0.0
         self._was_rejected = False  # this connection ended with LinkRejected
         self.welcomes = 0
@@ -146,6 +149,11 @@ class BackendLink(asyncio.Protocol):
     @property
     def leader_address(self) -> str:
         return self._address if self.is_up else ""
+
+    @property
+    def is_unheard(self) -> bool:
+        """Whether the last link worked only towards us in the end."""
+        return self.leader_heard_s - self._echoed_s > UNECHOED_S
 
     def leader_report(self, *, hears_standby: bool) -> LeaderReport:
         silent_s = self._runtime.monotonic() - self.heard_s
@@ -261,6 +269,7 @@ class BackendLink(asyncio.Protocol):
         welcomed = self.welcomed
         patience_s = WELCOME_TIMEOUT_S if welcomed is None else welcomed.limits.beat_timeout_s
         now_s = self._runtime.monotonic()
+        self._echoed_s += stalled_s(self._beat_s, now_s)
         self.heard_s = min(now_s, self.heard_s + stalled_s(self._beat_s, now_s))
         self._beat_s = now_s
         if now_s - self.heard_s > patience_s:
@@ -314,6 +323,9 @@ class BackendLink(asyncio.Protocol):
             raise MalformedMessage(f"a frame of kind {kind}")
 
     def _on_heartbeat(self, message: Heartbeat) -> None:
+        self.leader_heard_s = self.heard_s
+        if message.echo:
+            self._echoed_s = self.heard_s
         if message.time_s:
             self.host.witness(message.time_s, BACKEND_TIME_ERROR_S)
         if message.number:
@@ -394,6 +406,7 @@ class BackendLink(asyncio.Protocol):
         self.rejected = ""
         self._refused = False
         self._follow_until_s = 0.0
+        self.leader_heard_s, self._echoed_s = self.heard_s, float("inf")
         self.highest_epoch = message.epoch
         self.welcomed = message
         self.welcomes += 1

@@ -48,7 +48,9 @@ async def follow(config: BalancerConfig) -> None:
     retry_s, is_ready = 0.0, False
     with closing(HaproxyController(config)) as haproxy:
         while not stop.is_set():
-            await sync.once()
+            await sync.once(
+                await runtime.run_blocking("haproxy", haproxy.trouble) if is_ready else sync.warning
+            )
             if runtime.monotonic() >= retry_s:
                 failure = await runtime.run_blocking("haproxy", partial(_update, haproxy, sync.roster))
                 if failure and failure != sync.warning:

@@ -23,6 +23,7 @@ from node.install.render.membership import DeployedMember, host_of, port_of
 from node.install.templating import filled
 
 POOL = "frontends"  # the `backend` section
+STOPPED = "0"  # a server's srv_op_state
 ANSWER_S = 5.0
 START_S = 20.0
 POLL_S = 0.1
@@ -58,15 +59,25 @@ class HaproxyController:
         self._tries = 0
         return text != before
 
-    def servers(self) -> dict[str, Place]:
-        """Those of the running HAProxy. Raises Refused."""
+    def trouble(self) -> str:
+        """Why HAProxy passes no peer on; empty if it does."""
+        try:
+            rows = self._server_rows()
+        except Refused as error:
+            return str(error)
+        return "HAProxy reaches no frontend" if {row["srv_op_state"] for row in rows} == {STOPPED} else ""
+
+    def _server_rows(self) -> list[dict[str, str]]:
         lines = self._ask(f"show servers state {POOL}").strip().splitlines()
         if len(lines) < 2 or not lines[1].startswith("# "):
             raise Refused(f"HAProxy does not list its servers: {' '.join(lines):.200}; restart it")
-        rows = (dict(zip(lines[1].split()[1:], line.split(), strict=False)) for line in lines[2:])
+        return [dict(zip(lines[1].split()[1:], line.split(), strict=False)) for line in lines[2:]]
+
+    def servers(self) -> dict[str, Place]:
+        """Those of the running HAProxy. Raises Refused."""
         return {
             row["srv_name"]: (row["srv_addr"], int(row["srv_port"]), int(row["srv_check_port"]))
-            for row in rows
+            for row in self._server_rows()
         }
 
     def close(self) -> None:
@@ -82,6 +93,7 @@ class HaproxyController:
             servers=[server(each) for each in frontends],
             metrics=config.metrics,
             max_connections=config.max_connections,
+            per_address=config.max_connections_per_address,
             check_options=CHECK_OPTIONS,
             in_container=False,
             by_hand=False,

@@ -146,6 +146,7 @@ class Heartbeat(ControlMessage, frozen=True, tag="beat"):
         0  # a frontend's: of a finished StartGossipSync, if all of that peer's gossip has arrived since
     )
     time_s: Count = 0  # a frontend's system clock, or the backend's time once a frontend has sent that
+    is_leader_heard: bool = False  # a standby's: some frontend hears the leader that this one had last
 
 
 class SessionTraffic(msgspec.Struct, frozen=True, array_like=True):

@@ -12,6 +12,7 @@ import typer
 from node import certs
 from node.access.command_client import CommandClient
 from node.errors import FatalError, Invalid
+from node.inputs.text import printable
 from node.operations.daily import PIPED_WIDTH
 from node.operations.durations import seconds
 from node.operations.node_options import with_node_options
@@ -161,7 +162,10 @@ def _notes(view: MembershipInfo) -> list[str]:
         notes.append(
             f"CA rotation: {authority['rotation']}, waiting for {', '.join(authority['waiting_for']) or 'nobody'}"
         )
-    return notes
+    roles: dict[str, list[str]] = {}
+    for point in view.get("single_points", ()):  # new in 0.6.0
+        roles.setdefault(printable(point["host"]), []).append(point["role"])
+    return notes + [f"single point of failure: {host} ({', '.join(found)})" for host, found in roles.items()]
 
 
 def _has_departed(member: FormerMember) -> bool:

@@ -56,12 +56,25 @@ def haproxy(
     out: Out = None,
     example: Example = False,
     members: Members = None,
+    max_connections_per_address: Annotated[
+        int, typer.Option(min=1, help="At a time, from one IP address.")
+    ] = 20,
 ) -> None:
     """Render haproxy.cfg: a TCP balancer with health checks and the PROXY protocol."""
     from node.install.render.haproxy import haproxy as render
 
     cluster = _membership(node, example, members)
-    _emit(render(cluster, bind=bind or (), port=port, metrics=metrics, max_connections=max_connections), out)
+    _emit(
+        render(
+            cluster,
+            bind=bind or (),
+            port=port,
+            metrics=metrics,
+            max_connections=max_connections,
+            per_address=max_connections_per_address,
+        ),
+        out,
+    )
 
 
 def nftables(
@@ -82,7 +95,12 @@ def nftables(
         int | None, typer.Option(min=1, max=65_535, help="Port of a TCP API, for operators and Tor hosts.")
     ] = None,
     database_port: Annotated[
-        list[int] | None, typer.Option(min=1, max=65_535, help="PostgreSQL's port, for backends only.")
+        list[int] | None,
+        typer.Option(
+            min=1,
+            max=65_535,
+            help="A port of PostgreSQL, Patroni or etcd, for backends and database hosts. Repeatable.",
+        ),
     ] = None,
     bitcoind_port: Annotated[
         list[int] | None,
@@ -95,6 +113,12 @@ def nftables(
     out: Out = None,
     example: Example = False,
     members: Members = None,
+    database_host: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="A database host besides those in `database` and the connected replicas. Repeatable."
+        ),
+    ] = None,
 ) -> None:
     """Render nftables.conf: each port of the cluster is open only to the hosts that need it."""
     from node.install.render.nftables import EXAMPLE_FIREWALL, FirewallOptions, bitcoind_ports
@@ -111,6 +135,7 @@ def nftables(
         port=port,
         api_port=api_port or base.api_port,
         database_ports=database_port or base.database_ports,
+        database_hosts=database_host or (),
         bitcoind_ports=bitcoind_port or known or base.bitcoind_ports,
     )
     _emit(render(_membership(node, example, members), wall), out)

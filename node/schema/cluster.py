@@ -155,6 +155,19 @@ class AuthorityInfo(TypedDict):
     waiting_for: list[str]
 
 
+class SinglePoint(TypedDict):
+    """The only working host of a role: backend, frontend, database, bitcoind, balancer or tor."""
+
+    role: str
+    host: str
+
+
+class TrustedAuthorities(TypedDict):
+    """The certificates of the cluster's CAs, in PEM. There are two during a rotation."""
+
+    certificates: str
+
+
 class MembershipInfo(TypedDict):
     """The cluster's members, tokens and CA."""
 
@@ -167,6 +180,8 @@ class MembershipInfo(TypedDict):
     removed: list[FormerMember]
     tokens: list[TokenInfo]
     authority: AuthorityInfo | None
+    database_hosts: list[str]
+    single_points: list[SinglePoint]
 
 
 class NewToken(TypedDict):
@@ -302,3 +317,7 @@ class ClusterCalls:
     @call(Permission.ADMIN)
     def rotate_ca(self) -> AuthorityInfo:
         """Begin to replace the CA and every certificate, unless that is under way. `members` shows the progress."""
+
+    @call(Permission.READ)
+    def authorities(self) -> TrustedAuthorities:
+        """Return the CAs to trust; none with an offline CA. A client that asks every 2 s misses no rotation."""

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator
 
+from node.backend.api.cause_alarms import ChainUnreachable, NoFrontend
+from node.backend.api.redundancy_alarms import redundancy_alarms
 from node.backend.members.membership import DOWN_AFTER_S, ClusterMembership
 from node.backend.members.registry import day
 from node.backend.members.tokens import command_for, id_of, members_of
@@ -36,17 +38,31 @@ class CertificateNotInUse(Alarm, subject=Subject.CLUSTER, caused_by=(*DISK_FAULT
     """
 
 
-class StandbyDown(Alarm, subject=Subject.CLUSTER, caused_by=CANNOT_COMMIT):
+class StandbyDown(Alarm, subject=Subject.CLUSTER, caused_by=(*CANNOT_COMMIT, ChainUnreachable)):
     """A standby does not call the leader, or reports that it could not take over.
 
     Start it and read its log, or run `lnnode remove NAME`.
     """
 
 
-class BalancerDown(Alarm, subject=Subject.CLUSTER, caused_by=CANNOT_COMMIT):
-    """A balancer does not follow the membership, and keeps its last servers.
+class FrontendDown(Alarm, subject=Subject.CLUSTER, caused_by=(*CANNOT_COMMIT, NoFrontend)):
+    """A frontend has had no link to the leader for 10 s. One that leaves the membership by itself raises no alarm.
 
-    Start its follower and read the log, or run `lnnode remove NAME`.
+    Start it and read its log, or run `lnnode remove NAME`.
+    """
+
+
+class BalancerDown(Alarm, subject=Subject.CLUSTER, caused_by=(*CANNOT_COMMIT, NoFrontend)):
+    """A balancer does not follow the membership, or its HAProxy is down or reaches no frontend.
+
+    Start HAProxy and its follower, and check the frontends' firewall; or run `lnnode remove NAME`.
+    """
+
+
+class TorDown(Alarm, subject=Subject.CLUSTER, caused_by=(*CANNOT_COMMIT, NoFrontend)):
+    """A Tor host does not call the leader, or reports that Tor is down, serves nothing, or reaches no frontend.
+
+    Run `lntor status` on its host, or `lnnode remove NAME`.
     """
 
 
@@ -119,6 +135,7 @@ def member_warning(membership: ClusterMembership, row: MemberRow) -> str:
 def member_alarms(node: Node) -> Iterator[Alarm]:
     membership, tls = node.membership, node.membership.tls
     yield from member_host_alarms(node)
+    yield from redundancy_alarms(node)
     if tls is None:
         return
     if tls.crl_error:
@@ -136,20 +153,8 @@ def member_alarms(node: Node) -> Iterator[Alarm]:
         return
     towers = {each.record.member for each in node.towers.by_key.values()}  # these have alarms of their own
     for row in membership.registry.active:
-        if row.role == "backend" and membership.state(row) == "down":
-            report = membership.reports.get(row.name)
-            why = report.trouble if report and report.trouble else "it does not call the leader"
-            yield StandbyDown(
-                f'the standby "{row.name}" could not take over: {why}',
-                _start_or_remove(row.name),
-                urgent=False,
-            )
-        if row.role == "balancer" and membership.state(row) == "down":
-            yield BalancerDown(
-                f'the balancer "{row.name}" does not follow the membership',
-                _start_or_remove(row.name),
-                urgent=False,
-            )
+        if membership.state(row) == "down":
+            yield from _down(membership, row)
         if row.role == "tower" and row.name not in towers and (why := membership.tower_error(row.name)):
             yield TowerNotInUse(
                 f'the tower "{row.name}" is not in use: {printable(why)}',
@@ -169,6 +174,22 @@ def member_alarms(node: Node) -> Iterator[Alarm]:
             yield CaRotationWaits(
                 f'the CA rotation waits for "{name}", which is down', _start_or_remove(name), urgent=False
             )
+
+
+def _down(membership: ClusterMembership, row: MemberRow) -> Iterator[Alarm]:
+    report, remedy = membership.reports.get(row.name), _start_or_remove(row.name)
+    trouble = printable(report.trouble) if report else ""
+    why = trouble or "it does not call the leader"
+    match row.role:
+        case "backend":
+            yield StandbyDown(f'the standby "{row.name}" could not take over: {why}', remedy, urgent=False)
+        case "balancer":
+            state = f"serves no peer: {trouble}" if trouble else "does not follow the membership"
+            yield BalancerDown(f'the balancer "{row.name}" {state}', remedy, urgent=False)
+        case "tor":
+            yield TorDown(f'the Tor host "{row.name}" is down: {why}', remedy, urgent=False)
+        case "frontend" if not row.remove_after_s and membership.unlinked_s(row) > DOWN_AFTER_S:
+            yield FrontendDown(f'the frontend "{row.name}" has no link to the leader', remedy, urgent=False)
 
 
 def member_host_alarms(node: Node) -> Iterator[Alarm]:

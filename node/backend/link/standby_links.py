@@ -31,7 +31,7 @@ class StandbyLinks:
         self.on_tick()
         if len(self._links) >= MAX_LINKS:
             self._links.pop(0).close()
-        self._links.append(_StandbyLink(self._runtime))
+        self._links.append(_StandbyLink(self._runtime, self))
         return self._links[-1]
 
     def on_tick(self) -> None:
@@ -68,7 +68,8 @@ class StandbyLinks:
 
 
 class _StandbyLink(asyncio.Protocol):
-    def __init__(self, runtime: Runtime) -> None:
+    def __init__(self, runtime: Runtime, links: StandbyLinks) -> None:
+        self._links = links
         self._clock = runtime.monotonic
         self._reader = frames.FrameReader()
         self._transport: asyncio.Transport | None = None
@@ -103,7 +104,8 @@ class _StandbyLink(asyncio.Protocol):
         self.report, self._heard_s = message, self._clock()
         if self._transport is not None and self._heard_s >= self._beat_due_s:
             self._beat_due_s = self._heard_s + BEAT_INTERVAL_S
-            self._transport.write(frames.control(Heartbeat(0)))
+            is_heard = bool(self._links.is_leader_heard(message.epoch, 1.5 * BEAT_INTERVAL_S))
+            self._transport.write(frames.control(Heartbeat(0, is_leader_heard=is_heard)))
 
     def _may_use(self, name: str) -> bool:
         return len(name) <= MAX_FRONTEND_ID and (self._member is None or self._member.speaks_for(name))

@@ -24,6 +24,8 @@ from node.runtime.tls.mutual import DAY_S
 
 CERTIFICATE_DAYS = 90
 RENEW_BEFORE_S = 60 * 86_400  # its expiry: a member may be off for that long
+CLIENT_NOTICE_S = 10.0  # for which a new CA is shown before it signs, if clients of the API follow it
+CLIENT_GONE_S = 3_600.0
 STORED = "authority"
 RANDOM_BITS = 64  # of a serial number, below the microsecond of its issue
 
@@ -47,6 +49,7 @@ class CertificateIssuer:
         self._registry = registry
         self._seed = seed
         self._issued_us = 0
+        self._changed_s, self._client_s = runtime.monotonic(), float("-inf")
         self._trusts: dict[str, tuple[str, ...]] = {}  # as each member last reported
         if stored := store.meta(STORED):
             self.authority = unsealed(stored, seed)
@@ -91,6 +94,10 @@ class CertificateIssuer:
     def trusts(self, name: str, fingerprints: tuple[str, ...]) -> None:
         self._trusts[name] = fingerprints
 
+    def bundle_for_client(self) -> bytes:
+        self._client_s = self._runtime.monotonic()
+        return self.authority.bundle
+
     def rotate(self) -> None:
         """Begin a rotation, unless one is under way."""
         if not self.authority.rotation:
@@ -107,13 +114,17 @@ class CertificateIssuer:
         return [row.name for row in members if authority.outgoing and row.issuer != authority.subject]
 
     def advance(self) -> None:
+        now_s = self._runtime.monotonic()
+        has_clients = now_s - self._client_s < CLIENT_GONE_S
+        if self.authority.incoming and has_clients and now_s - self._changed_s < CLIENT_NOTICE_S:
+            return
         if self.authority.rotation and not self.waiting_for:
             self._keep(self.authority.advanced())
         elif self.authority.expires_s - self._runtime.now() < ROTATE_BEFORE_S:
             self.rotate()
 
     def _keep(self, authority: ClusterCa) -> None:
-        self.authority = authority
+        self.authority, self._changed_s = authority, self._runtime.monotonic()
         self._journal.write(META.put, STORED, sealed(authority, self._seed))
         log.info(
             "authority_changed", fingerprint=authority.fingerprints[0], rotation=authority.rotation or None

@@ -99,6 +99,7 @@ class ClusterMembership:
         self.name = ""  # this backend's, where it has a certificate
         self.failure = ""  # why its own files cannot be written
         self.since_s = runtime.now()
+        self._linked_s: dict[str, float] = {}  # when each frontend last had a link
 
     @property
     def issuer(self) -> CertificateIssuer:
@@ -163,6 +164,8 @@ class ClusterMembership:
             if self.is_managed:
                 for name in self.departures.remove_offline(self._links.__contains__):
                     self.reports.pop(name, None)
+                linked_s = self._linked_s | dict.fromkeys(self._links, self._runtime.now())
+                self._linked_s = {name: at_s for name, at_s in linked_s.items() if name in self.registry.rows}
                 self.issuer.advance()
                 await self._keep_own_files()
             self.tls.on_tick()
@@ -297,6 +300,9 @@ class ClusterMembership:
         if report is None or report.trouble or self._runtime.now() - report.at_s > DOWN_AFTER_S:
             return "down"
         return "standby" if row.role == MemberRole.BACKEND.value else "up"
+
+    def unlinked_s(self, row: MemberRow) -> float:
+        return self._runtime.now() - max(self._linked_s.get(row.name, self.since_s), row.joined_s)
 
     def towers(self) -> dict[str, tuple[bytes, str] | None]:
         """By name, each tower's key and address; None until it has called this leader."""

@@ -131,6 +131,9 @@ class Switchboard:
     def established(self, session: Session) -> None:
         """The peer proved who it is; the frontend goes on with init."""
         self._dials.established(session)
+        if session.node_id == self._node_id and not session.incoming:  # a check of our own address
+            self._dials.arrived(session)
+            session.link.end_session(session, "own address")
 
     def ready(self, session: Session, init: bytes) -> None:
         try:

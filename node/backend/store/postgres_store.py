@@ -14,6 +14,7 @@ from node.backend.store.lease_deadline import taken_over
 from node.backend.store.postgres_pipeline import PostgresPipeline
 from node.backend.store.postgres_reader import PostgresReader
 from node.backend.store.postgres_session import POOLED, FsyncOff, is_pooled, session_on
+from node.backend.store.replication import Replication, read_replication
 from node.backend.store.store import (
     SCHEMA,
     SCHEMA_VERSION,
@@ -255,6 +256,10 @@ class PostgresStore(Store):
     @property
     def is_lease_in_doubt(self) -> bool:
         return self._lease.is_in_doubt
+
+    def replication(self) -> Replication:
+        hosts = (each.get("hostaddr") or each.get("host", "") for each in self._lease.servers.hosts)
+        return read_replication(self.reader, tuple(hosts))
 
     def note_progress(self) -> None:
         self._lease.note_progress()

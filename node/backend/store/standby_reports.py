@@ -55,6 +55,7 @@ class StandbyReporter:
             alike,
             file_id=file.id,
             is_file_new=file.is_new,
+            bitcoinds=config.bitcoind.hosts,
         )
         self._due_s = 0.0
         self._proposal_id = ""

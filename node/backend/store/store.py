@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from node.backend.store.replication import Replication
 from node.backend.store.tables import META_OF_KEY, META_WITH_PREFIX, Parameters, RowReader, only
 from node.errors import ErrorCode, Refused
 
@@ -208,6 +209,10 @@ class Store(ABC):
     def is_lease_in_doubt(self) -> bool:
         """Whether only a transaction can show that we still lead."""
         return False
+
+    def replication(self) -> Replication | None:
+        """None where the engine has none. It uses `reader`, and raises as `rows`."""
+        return None
 
     def note_progress(self) -> None:  # noqa: B027 - nothing to do without a lease
         """After the first call, the lease is renewed only while the calls go on."""

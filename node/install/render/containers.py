@@ -2,6 +2,7 @@
 
 import re
 
+from node.config.balancer import PER_ADDRESS
 from node.errors import Refused
 from node.install.render.haproxy import CHECK_OPTIONS, MAX_CONNECTIONS, PEER_PORT, server
 from node.install.render.membership import NETWORKS, DeployedMember, Deployment, RenderedFiles
@@ -46,6 +47,7 @@ def compose(
         ],
         metrics=":8404",
         max_connections=MAX_CONNECTIONS,
+        per_address=PER_ADDRESS,
         check_options=CHECK_OPTIONS,
         followed=None,
         in_container=True,

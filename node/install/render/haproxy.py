@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 
 from node.config.addresses import join_address
+from node.config.balancer import PER_ADDRESS
 from node.errors import Refused
 from node.install.render.membership import (
     DeployedMember,
@@ -27,6 +28,7 @@ def haproxy(
     port: int = PEER_PORT,
     metrics: str = "",
     max_connections: int = MAX_CONNECTIONS,
+    per_address: int = PER_ADDRESS,
 ) -> RenderedFiles:
     frontends = [each for each in cluster.with_role("frontend") if each.proxy_listen or each.listen]
     if not frontends:
@@ -40,6 +42,7 @@ def haproxy(
         servers=[server(each) for each in frontends],
         metrics=checked_address(metrics or _metrics_host(cluster), "--metrics", METRICS_PORT),
         max_connections=max_connections,
+        per_address=per_address,
         check_options=CHECK_OPTIONS,
         followed=None,
         in_container=False,

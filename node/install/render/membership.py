@@ -42,6 +42,7 @@ class Deployment(Struct, frozen=True):
     managed: bool = True
     balancers: tuple[Annotated[str, Meta(pattern=r"^[0-9A-Fa-f.:]+(/[0-9]{1,3})?\Z")], ...] = ()
     service_discovery: bool = False
+    database_hosts: tuple[str, ...] = ()  # only IP addresses among them reach a file
 
     @property
     def all_balancers(self) -> tuple[str, ...]:

@@ -26,6 +26,7 @@ class FirewallOptions(Struct, frozen=True, kw_only=True):
     port: int = PEER_PORT
     api_port: int | None = None
     database_ports: Sequence[int] = ()
+    database_hosts: Sequence[str] = ()
     bitcoind_ports: Sequence[int] = ()
 
 
@@ -67,6 +68,10 @@ def nftables(cluster: Deployment, wall: FirewallOptions) -> RenderedFiles:
     notes = [] if wall.monitoring else ["Prometheus is not let in; give its address with --monitoring"]
     if not wall.subnet and cluster.managed and "backend" in chains:
         notes.append("a member that joins later is shut out until you render again; --subnet lets it in")
+    if wall.database_ports and cluster.managed and len({*cluster.database_hosts, *wall.database_hosts}) < 2:
+        notes.append(
+            "no replica of PostgreSQL is known, so none is let in; name each server with --database-host"
+        )
     return RenderedFiles({"nftables.conf": text}, tuple(notes))
 
 
@@ -129,9 +134,23 @@ def _chains(cluster: Deployment, wall: FirewallOptions) -> dict[str, list[Firewa
             FirewallRule(ports("tower", "listen"), backends),
             FirewallRule(ports("tower", "admin"), [*backends, *monitoring]),
         ],
-        "database": [FirewallRule(wall.database_ports, backends)],
+        "database": [FirewallRule(wall.database_ports, [*backends, *_database_hosts(cluster, wall)])],
         "bitcoind": [FirewallRule(wall.bitcoind_ports, backends)],
     }
+
+
+def _database_hosts(cluster: Deployment, wall: FirewallOptions) -> list[Network]:
+    """Any of them may become a replica of another."""
+    names = [each for each in cluster.database_hosts if _network(each) is None]
+    if wall.database_ports and names and len(cluster.database_hosts) > 1 and not wall.database_hosts:
+        raise Refused(
+            f"the database server {names[0]!r:.80} is known only by name, so these rules could shut a replica out; "
+            "give the IP address of each server with --database-host"
+        )
+    return [
+        *filter(None, map(_network, cluster.database_hosts)),
+        *_networks(wall.database_hosts, "--database-host"),
+    ]
 
 
 def _sources(members: Iterable[DeployedMember]) -> list[Network]:

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.member_alarms import member_warning
+from node.backend.api.redundancy_alarms import single_points
 from node.backend.members.firewall import FirewallSpec, checked_networks
 from node.backend.members.membership import ClusterMembership
 from node.backend.members.registry import addresses
@@ -26,6 +27,7 @@ from node.schema.cluster import (
     Renewal,
     RevokedToken,
     TokenInfo,
+    TrustedAuthorities,
 )
 
 log = logs.get("members")
@@ -113,6 +115,12 @@ class MemberHandlers(Handlers):
         await self._node.journal.stored()
         return {"members": [row.name for row in rows]}
 
+    async def authorities(self) -> TrustedAuthorities:
+        membership = self._node.membership
+        bundle = membership.issuer.bundle_for_client() if membership.is_managed else b""
+        await self._node.journal.stored()
+        return {"certificates": bundle.decode()}
+
     async def rotate_ca(self) -> AuthorityInfo:
         self._node.membership.issuer.rotate()
         await self._node.journal.stored()
@@ -122,6 +130,8 @@ class MemberHandlers(Handlers):
 def _membership_info(node: Node) -> MembershipInfo:
     membership = node.membership
     registry, tokens = membership.registry, membership.tokens
+    replication = node.redundancy.replication
+    servers = (*replication.hosts, *replication.replicas) if replication else ()
     return {
         "node_id": node.node_id.hex(),
         "network": node.config.network,
@@ -140,6 +150,8 @@ def _membership_info(node: Node) -> MembershipInfo:
             if row.used_s or tokens.is_open(row)
         ],
         "authority": _authority_info(membership) if membership.is_managed else None,
+        "database_hosts": sorted({each for each in servers if each and not each.startswith("/")}),
+        "single_points": list(single_points(node)),
     }
 
 

@@ -23,7 +23,6 @@ def cut(one, other, how="drop"):
 
 TAKEOVERS = {
     "both lose bitcoind": ([cut("backends", "bitcoind", "reject")], 0),
-    "the leader loses one frontend": ([cut("backend", "f1")], 0),
     "the chain ranks above frontends": (
         [cut("backend", "frontends"), cut("standby", "bitcoind", "reject")],
         0,
@@ -43,3 +42,16 @@ def test_leadership_moves_only_to_a_backend_that_serves_better(name):
     result = run_world(scenario, 11, ORIGIN, QuietDisplay())
     assert result.complaints == []
     assert result.metrics["backend.takeovers"] == takeovers
+
+
+@pytest.mark.parametrize(
+    ("backends", "one_way"), [("backends", True), ("backends", False), ("backend", False)]
+)
+def test_a_frontend_that_is_cut_off_lets_its_peers_go(backends, one_way):
+    fault = wl.Partition(between=("f1", backends), one_way=one_way, start_s=3.0, for_s=20.0)
+    paying = replace(PAYING, payers=("payers",), payees=("hub",), rate_per_s=2, arrivals="fixed")
+    result = run_world(
+        Scenario(duration_s=6, topology=PAIR, workloads=(paying, fault)), 11, ORIGIN, QuietDisplay()
+    )
+    assert (result.complaints, result.metrics["backend.takeovers"]) == ([], 0)
+    assert 3 < result.metrics["payments.max_s"] < 11
