@@ -380,6 +380,7 @@ async def _backend(
             database.close()
             raise
         parts += _of_backend(node) if settings.admin else ()
+        node.graph_service.stored = candidate.take_graph()
         runtime.is_alive = lambda: node.succession.is_ticking
         servers.take_over(node)
         try:

@@ -1,11 +1,14 @@
-"""What a backend does while another one leads: it checks its bitcoind and its disks, and listens to frontends."""
+"""What a backend does while another one leads: it checks its bitcoind and its disks, loads the graph, and listens to frontends."""
 
 import asyncio
 from collections.abc import Sequence
 
 from node.backend.chain.bitcoind.chain_client import ChainClient
 from node.backend.chain.chain_probe import ChainProbe
+from node.backend.graph.stored_graph import StoredGraph
 from node.backend.link.standby_links import StandbyLinks
+from node.backend.store.identity import CHAIN_HASHES
+from node.backend.store.tables import RowReader
 from node.config.fitness import Fitness
 from node.config.model import BackendConfig
 from node.errors import Refused
@@ -39,7 +42,8 @@ class Standby:
         self._runtime = runtime
         self._host = host or HostMonitor()
         self._probe = ChainProbe(bitcoinds, lambda: self._config)
-        self._probing: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        self._warm: tuple[StoredGraph, RowReader] | None = None
         self._links = StandbyLinks(runtime)
         self._listener: BoundListener | None = None
         self._tls: tls.MutualTls | None = None
@@ -66,9 +70,20 @@ class Standby:
     def is_leader_heard(self, epoch: int, within_s: float) -> bool | None:
         return self._links.is_leader_heard(epoch, within_s)
 
+    def warm_up(self, reader: RowReader, node_id: bytes) -> None:
+        self._warm = StoredGraph(CHAIN_HASHES[self._config.network], node_id), reader
+
+    def take_graph(self) -> StoredGraph | None:
+        warm, self._warm = self._warm, None
+        return None if warm is None else warm[0]
+
     async def stand_by(self, leader: CurrentLeader, config: BackendConfig) -> None:
         self._config = config
-        self._probing = self._probing or self._runtime.spawn(self._probe.run(), "chain probe")
+        if not self._tasks:
+            self._tasks.append(self._runtime.spawn(self._probe.run(), "chain probe"))
+            if self._warm is not None:
+                graph, reader = self._warm
+                self._tasks.append(self._runtime.spawn(graph.follow(self._runtime, reader), "stored graph"))
         self._host.poll()
         if self._tls is not None:
             self._tls.on_tick()
@@ -95,8 +110,8 @@ class Standby:
             self._last_error = str(error)
 
     def stop(self, epoch: int | None) -> None:
-        if self._probing is not None:
-            self._probing.cancel()
+        while self._tasks:
+            self._tasks.pop().cancel()
         if self._listener is not None:
             self._listener.close()
             self._listener = None

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 from node.config.model import FrontendConfig
 from node.crypto.keys import public_key
@@ -297,6 +297,9 @@ class Frontend:
 
     def graph_records(self, first_sequence: int, deltas: Iterable[Delta]) -> None:
         self.gossip.records(first_sequence, deltas)
+
+    def graph_differs(self, buckets: Sequence[int]) -> None:
+        self.gossip.differs(buckets)
 
     def graph_current(self, sequence: int) -> None:
         self.gossip.snapshot_complete(sequence)

@@ -55,7 +55,7 @@ class GossipBackend(Protocol):
     """The backend, as gossip uses it: it validates announcements and sends the graph."""
 
     def offer(self, session: int, raw: bytes) -> int: ...
-    def graph_wanted(self, after: int) -> None: ...
+    def graph_wanted(self, after: int, digests: bytes = b"") -> None: ...
 
 
 class FrontendGossip:
@@ -99,13 +99,13 @@ class FrontendGossip:
     # the backend's side
 
     def configure(self, welcome: Welcome) -> None:
-        """Reset for a new backend, since the replica of another backend's graph cannot be continued."""
+        """Go on from our sequence number, or compare the replica with a new backend's graph."""
         self._node_id = welcome.node_id
         self._queries_per_s = welcome.limits.queries_per_s
         self._rebroadcast.interval_s = self._renewals.interval_s = welcome.limits.flush_interval_s
         if self.graph.chain_hash != welcome.chain_hash:
             self.graph = NetworkGraph(welcome.chain_hash)
-        same = self._epoch == welcome.epoch and self.graph.channels
+        same = self._epoch == welcome.epoch and self.graph.channels and self._next_graph is None
         if self._epoch != welcome.epoch:
             self._synced.forget_rounds()
         self._epoch = welcome.epoch
@@ -124,7 +124,10 @@ class FrontendGossip:
         """Request all deltas after this sequence number. -1 requests a snapshot, which may be empty."""
         self.current = False
         self._next_graph = NetworkGraph(self.graph.chain_hash) if after < 0 else None
-        self._backend.graph_wanted(after)
+        self._backend.graph_wanted(after, self.graph.digests() if after < 0 and self.graph.channels else b"")
+
+    def differs(self, buckets: Sequence[int]) -> None:
+        self._next_graph = self.graph.without(buckets)
 
     def records(self, first_sequence: int, deltas: Iterable[Delta]) -> None:
         """Apply graph deltas. A first sequence number of 0 marks part of a snapshot."""

@@ -32,6 +32,7 @@ from node.link.messages import (
     DrainFrontend,
     FrontendStatus,
     GossipVerdicts,
+    GraphDiffers,
     GraphRequest,
     GraphSynced,
     HandshakeAct,
@@ -93,6 +94,7 @@ class UplinkHandler(Protocol):
     def verdicts(self, verdicts: tuple[tuple[int, int], ...]) -> None: ...
     def shares(self, message: LimitShares) -> None: ...
     def graph_records(self, first_sequence: int, deltas: Iterable[Delta]) -> None: ...
+    def graph_differs(self, buckets: Sequence[int]) -> None: ...
     def graph_current(self, sequence: int) -> None: ...
 
 
@@ -377,6 +379,8 @@ class BackendLink(asyncio.Protocol):
                 self._handler.shares(message)
             case DrainFrontend(over_s):
                 self._handler.drain(over_s)
+            case GraphDiffers(buckets):
+                self._handler.graph_differs(buckets)
             case GraphSynced(sequence):
                 self._handler.graph_current(sequence)
             case GossipVerdicts(verdicts):
@@ -520,5 +524,5 @@ class BackendLink(asyncio.Protocol):
         self._write(frames.offer(self._offer, session, raw))
         return self._offer
 
-    def graph_wanted(self, after: int) -> None:
-        self._control(GraphRequest(after))
+    def graph_wanted(self, after: int, digests: bytes = b"") -> None:
+        self._control(GraphRequest(after, digests))

@@ -6,9 +6,13 @@ are ints, whose hashes are not seeded, so they enter only once the chain has con
 are assumed valid, up to a limit).
 """
 
+import struct
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Collection, Iterator
+from copy import copy
 from typing import assert_never
+from zlib import crc32
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -17,6 +21,10 @@ from node.gossip import raw as gossip
 
 STALE_AFTER_S = 14 * 24 * 3600  # BOLT 7, pruning: two weeks
 FORGET_SPENT_AFTER_BLOCKS = 72  # BOLT 7, channel_announcement: time for a splice to be announced
+
+# Two copies of the graph are compared by a checksum for each bucket of channels and nodes. Part of the link protocol.
+BUCKETS = 8_191
+_DIGESTS = struct.Struct(f">{BUCKETS}I")
 
 NO_TIMES = bytes(8)
 UNKNOWN_CAPACITY_SAT = 21_000_000 * 100_000_000  # of a channel that was not looked up: all bitcoin
@@ -106,6 +114,7 @@ class NetworkGraph:
         self.newest = bytes(4)  # the highest timestamp of any message ever kept
         self._ordered: list[int] = []
         self._unordered: list[int] = []
+        self._sums: dict[int, int] = defaultdict(int)  # by bucket
 
     def apply(self, delta: Delta) -> bool:
         """Apply a delta and advance the sequence number. False if it changed nothing."""
@@ -137,6 +146,7 @@ class NetworkGraph:
             announcement,
         )
         self._unordered.append(short_channel_id)
+        self._sums[short_channel_id % BUCKETS] += crc32(announcement) + capacity_sat
         return True
 
     def add_update(self, update: bytes) -> bool:
@@ -159,6 +169,9 @@ class NetworkGraph:
                 channel, update_1=update, timestamps=timestamp + times[4:], checksums=checksum + sums[4:]
             )
         self.channels[channel.short_channel_id] = changed
+        self._sums[channel.short_channel_id % BUCKETS] += crc32(update) - crc32(
+            channel.update(update[111] & 1) or b""
+        )
         self.newest = max(self.newest, timestamp)
         return True
 
@@ -170,9 +183,13 @@ class NetworkGraph:
         known = node.announcement
         if known is not None and gossip.node_timestamp(announcement) <= gossip.node_timestamp(known):
             return False
-        self.nodes[node.node_id] = replace(node, announcement=announcement)
+        self._announce(node, announcement)
         self.newest = max(self.newest, gossip.node_timestamp(announcement).to_bytes(4, "big"))
         return True
+
+    def _announce(self, node: AnnouncedNode, announcement: bytes | None) -> None:
+        self._sums[_bucket_of(node.node_id)] += crc32(announcement or b"") - crc32(node.announcement or b"")
+        self.nodes[node.node_id] = replace(node, announcement=announcement)
 
     def mark_spent(self, short_channel_id: int, height: int | None, *, may_be_splice: bool = False) -> bool:
         """Mark a channel as spent, so that it is neither served nor relayed, until `buried` lists it. None
@@ -197,6 +214,8 @@ class NetworkGraph:
         del self._ordered[bisect_left(self._ordered, short_channel_id)]
         self.spent.pop(short_channel_id, None)
         self.splicing.discard(short_channel_id)
+        messages = filter(None, (channel.announcement, channel.update_1, channel.update_2))
+        self._sums[short_channel_id % BUCKETS] -= sum(map(crc32, messages)) + channel.capacity_sat
         self._leave(channel.node_id_1)
         self._leave(channel.node_id_2)
         return True
@@ -250,6 +269,58 @@ class NetworkGraph:
             if node is not None and node.announcement is not None:
                 yield NodeAnnounced(node.announcement)
 
+    def digests(self) -> bytes:
+        sums = [0] * BUCKETS
+        for bucket, total in self._sums.items():
+            sums[bucket] = total & 0xFFFF_FFFF
+        for short_channel_id, height in self.spent.items():
+            sums[short_channel_id % BUCKETS] ^= crc32(short_channel_id.to_bytes(8, "big"), height)
+        return _DIGESTS.pack(*sums)
+
+    def differing_buckets(self, digests: bytes) -> list[int] | None:
+        """From the copy that has these digests. None if they are not of our format."""
+        if len(digests) != _DIGESTS.size:
+            return None
+        pairs = zip(_DIGESTS.unpack(digests), _DIGESTS.unpack(self.digests()), strict=True)
+        return [bucket for bucket, (theirs, ours) in enumerate(pairs) if theirs != ours]
+
+    def snapshot_of(self, buckets: Collection[int]) -> list[Delta]:
+        """What turns another copy's `without` into this graph, if they differ only in these buckets."""
+        channels, nodes = self._in(buckets)
+        # a node's announcement goes with its last channel
+        nodes += [self.nodes[channel.node_id(end)] for channel in channels for end in (0, 1)]
+        announcements = dict.fromkeys(node.announcement for node in nodes if node.announcement)
+        return [
+            *(delta for channel in channels for delta in self._deltas(channel)),
+            *map(NodeAnnounced, announcements),
+        ]
+
+    def without(self, buckets: Collection[int]) -> "NetworkGraph":
+        """A copy that lacks these buckets."""
+        rest = NetworkGraph(self.chain_hash)
+        rest.copy_from(self)
+        channels, nodes = self._in(buckets)
+        for node in nodes:
+            rest._announce(node, None)
+        for channel in channels:
+            rest.remove_channel(channel.short_channel_id)
+        return rest
+
+    def copy_from(self, other: "NetworkGraph") -> None:
+        vars(self).update({name: copy(value) for name, value in vars(other).items()})
+
+    def _in(self, buckets: Collection[int]) -> tuple[list[AnnouncedChannel], list[AnnouncedNode]]:
+        if not (wanted := set(buckets)):
+            return [], []
+        return (
+            [
+                channel
+                for short_channel_id, channel in self.channels.items()
+                if short_channel_id % BUCKETS in wanted
+            ],
+            [node for node_id, node in self.nodes.items() if _bucket_of(node_id) in wanted],
+        )
+
     def messages_missing_in(self, other: "NetworkGraph") -> Iterator[bytes]:
         """The gossip of nodes and unspent channels that `other` lacks, in an order in which it can be relayed."""
         for short_channel_id, channel in self.channels.items():
@@ -294,6 +365,11 @@ class NetworkGraph:
     def _leave(self, node_id: bytes) -> None:
         node = self.nodes[node_id]
         if node.channels == 1:
+            self._announce(node, None)
             del self.nodes[node_id]
         else:
             self.nodes[node_id] = replace(node, channels=node.channels - 1)
+
+
+def _bucket_of(node_id: bytes) -> int:
+    return crc32(node_id) % BUCKETS

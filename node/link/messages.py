@@ -351,9 +351,19 @@ class PeerHasChannels(ControlMessage, frozen=True, tag="known"):
 
 
 class GraphRequest(ControlMessage, frozen=True, tag="graph_wanted"):
-    """Requests the graph deltas after sequence number `after`; -1 for a snapshot."""
+    """Requests the graph deltas after sequence number `after`; -1 for a snapshot.
+
+    `digests`: of the frontend's copy from an earlier epoch. A backend of 0.5.0 ignores them.
+    """
 
     after: int
+    digests: bytes = b""
+
+
+class GraphDiffers(ControlMessage, frozen=True, tag="graph_differs"):
+    """Answers `GraphRequest.digests`: the snapshot that follows has only these buckets, and the others stay."""
+
+    buckets: tuple[int, ...]
 
 
 class GraphSynced(ControlMessage, frozen=True, tag="graph_current"):
@@ -400,6 +410,7 @@ ToFrontend = (
     | DialPolicyChanged
     | DrainFrontend
     | GraphSynced
+    | GraphDiffers
     | GossipVerdicts
     | LimitShares
     | TakenOver

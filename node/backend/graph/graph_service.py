@@ -7,13 +7,20 @@ from typing import Protocol, assert_never
 
 from node.backend.chain.bitcoind.chain_client import BitcoindRpcError, ChainUnavailable
 from node.backend.graph.offer_queue import OfferQueue
+from node.backend.graph.stored_graph import CHANNEL, NODE, UPDATE, StoredGraph
 from node.backend.graph.sync_record import UNVERIFIED, GraphSyncRecord
 from node.backend.link.links import FrontendLink
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
-from node.backend.store.tables import DELETE_GOSSIP_OF_CHANNEL, GOSSIP, GOSSIP_IN_ORDER, GossipRow
+from node.backend.store.tables import (
+    DELETE_GOSSIP_OF_CHANNEL,
+    GOSSIP,
+    GOSSIP_OF_KIND,
+    GossipRow,
+)
 from node.gossip import raw as gossip
 from node.gossip.graph import (
+    BUCKETS,
     ChannelAdded,
     ChannelRemoved,
     ChannelSpent,
@@ -23,10 +30,10 @@ from node.gossip.graph import (
     NodeAnnounced,
 )
 from node.gossip.premature_announcements import PrematureAnnouncements, is_ahead
-from node.gossip.validation import MAX_FUTURE_S, AnnouncedOutput, GossipVerdict, admit, check
+from node.gossip.validation import AnnouncedOutput, GossipVerdict, admit, check
 from node.link import frames
 from node.link.graph_records import encode_delta
-from node.link.messages import GossipVerdicts, GraphSynced
+from node.link.messages import GossipVerdicts, GraphDiffers, GraphSynced
 from node.runtime import logs
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
@@ -35,6 +42,7 @@ MAX_LOOKUPS = 1_000  # announcements whose funding output is being looked up
 MAX_RETRIED, MAX_RETRIES_FAILED = 1_000, 20  # unverified channels in one pass, and failures that end it
 MAX_LOGGED = 50_000  # changes kept for frontends that lag or come back; beyond, a snapshot is cheaper
 MAX_CLOCK_SKEW_S = 24 * 3600  # between our clock and a new block's: no gap between two blocks is as long
+MAX_DIFFERING = BUCKETS // 4  # beyond, the whole graph is sent, in slices
 CHUNK_BYTES = 256 * 1024  # of a snapshot, between two looks at everything else
 
 log = logs.get("graph")
@@ -96,6 +104,7 @@ class GraphService:
         self.verdicts: dict[GossipVerdict, int] = {}
         self._flushing = False
         self.chunk_bytes = CHUNK_BYTES
+        self.stored: StoredGraph | None = None  # what this backend has read as a standby
 
     @property
     def lookups(self) -> int:
@@ -113,29 +122,16 @@ class GraphService:
         }
 
     def load(self, store: Store) -> None:
-        """Load the stored graph: channels first, then their updates, then nodes."""
         self.sync_record.load(store)
-        latest_s = self._runtime.now() + MAX_FUTURE_S
-        for kind, _, number, raw in GOSSIP_IN_ORDER.read(store):
-            if kind == _CHANNEL:
-                self.graph.apply(ChannelAdded(raw, number))
-                self._outputs.watch_public(gossip.channel_fields(raw))
-            elif kind == UNVERIFIED:
-                self.sync_record.load_unverified(raw)
-            elif not self._is_ours_from_the_future(raw, latest_s, is_update=kind == _UPDATE):
-                self.graph.apply(ChannelUpdated(raw) if kind == _UPDATE else NodeAnnounced(raw))
+        stored, self.stored = self.stored or StoredGraph(self.graph.chain_hash, self._node_id), None
+        stored.load(store, self._runtime.now())
+        self.graph.copy_from(stored.graph)
+        for channel in self.graph.channels.values():
+            self._outputs.watch_public(gossip.channel_fields(channel.announcement))
+        for unverified in GOSSIP_OF_KIND.read(store, UNVERIFIED):
+            self.sync_record.load_unverified(unverified.raw)
         for follower in self._followers:
             follower.loaded()
-
-    def _is_ours_from_the_future(self, raw: bytes, latest_s: float, *, is_update: bool) -> bool:
-        """Signed under a wrong clock. Peers refuse it and every later one, so the announcer must begin again."""
-        if not is_update:
-            return gossip.node_timestamp(raw) > latest_s and gossip.node_id(raw) == self._node_id
-        if gossip.update_timestamp(raw) <= latest_s:
-            return False
-        channel = self.graph.channels.get(int.from_bytes(gossip.update_channel(raw)))
-        ends = () if channel is None else (channel.node_id_1, channel.node_id_2)
-        return bool(ends) and ends[gossip.update_direction(raw)] == self._node_id
 
     # verdicts
 
@@ -251,7 +247,7 @@ class GraphService:
             self._store(delta)
         for node_id in (removed.node_id_1, removed.node_id_2) if removed else ():
             if node_id not in self.graph.nodes:
-                self._journal.write(GOSSIP.delete, _NODE, node_id)
+                self._journal.write(GOSSIP.delete, NODE, node_id)
         return is_new
 
     def say(self, delta: ChannelUpdated | NodeAnnounced) -> None:
@@ -306,12 +302,15 @@ class GraphService:
 
     # feeds
 
-    def wanted(self, link: FrontendLink, after: int) -> None:
-        """A frontend asks for everything after a sequence number; after -1: it has no graph yet."""
+    def wanted(self, link: FrontendLink, after: int, digests: bytes = b"") -> None:
+        """A frontend asks for everything after a sequence number; after -1: it has no graph of this epoch."""
         sequence = self.graph.sequence
         if sequence - len(self._log) <= after <= sequence:
             self._feeds[link] = _ReplicationState(after, None, 0)
             link.write(frames.control(GraphSynced(after)))
+        elif (buckets := self.graph.differing_buckets(digests)) is not None and len(buckets) <= MAX_DIFFERING:
+            link.write(frames.control(GraphDiffers(tuple(buckets))))
+            self._feeds[link] = _ReplicationState(sequence, iter(self.graph.snapshot_of(buckets)), sequence)
         else:
             self._feeds[link] = _ReplicationState(sequence, self.graph.snapshot(), sequence)
         self._pump(link)
@@ -366,20 +365,17 @@ class GraphService:
             behind -= len(batch)
 
 
-_CHANNEL, _UPDATE, _NODE = 0, 1, 2
-
-
 def row(delta: ChannelAdded | ChannelUpdated | NodeAnnounced) -> GossipRow:
     """How the store keeps an announcement."""
     match delta:
         case ChannelAdded(raw, capacity_sat):
             key = gossip.channel_fields(raw).short_channel_id.to_bytes(8, "big")
-            return GossipRow(_CHANNEL, key, capacity_sat, raw)
+            return GossipRow(CHANNEL, key, capacity_sat, raw)
         case ChannelUpdated(raw):
             key = gossip.update_channel(raw) + bytes((gossip.update_direction(raw),))
-            return GossipRow(_UPDATE, key, 0, raw)
+            return GossipRow(UPDATE, key, 0, raw)
         case NodeAnnounced(raw):
-            return GossipRow(_NODE, gossip.node_id(raw), 0, raw)
+            return GossipRow(NODE, gossip.node_id(raw), 0, raw)
         case _:
             assert_never(delta)
 

@@ -38,12 +38,12 @@ class IncomingGossip:
     def offered(self, link: FrontendLink, number: int, raw: bytes) -> None:
         self._keeper.offered(link, number, raw)
 
-    def graph_wanted(self, link: FrontendLink, after: int) -> None:
+    def graph_wanted(self, link: FrontendLink, after: int, digests: bytes = b"") -> None:
         """Start replication to a new frontend, after sending it its share of the limits."""
         self._limits.beat()
         if SYNC_ROUNDS in link.capabilities:
             self._links[link] = None
-        self._keeper.wanted(link, after)
+        self._keeper.wanted(link, after, digests)
 
     def writable(self, link: FrontendLink) -> None:
         self._keeper.writable(link)

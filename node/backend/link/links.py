@@ -332,8 +332,8 @@ class FrontendLink(asyncio.Protocol):
             case SessionEnded(number, cause):
                 if ended := self.sessions.get(number):
                     self._turns.take(number, partial(self.ended, ended, cause[:MAX_ADDRESS]))
-            case GraphRequest(after):
-                self._handler.graph_wanted(self, after)
+            case GraphRequest(after, digests):
+                self._handler.graph_wanted(self, after, digests)
             case HeldSessions():
                 self._present(message)
             case _:

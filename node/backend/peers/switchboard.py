@@ -419,8 +419,8 @@ class Switchboard:
     def offered(self, link: FrontendLink, number: int, raw: bytes) -> None:
         self._handlers.gossip.offered(link, number, raw)
 
-    def graph_wanted(self, link: FrontendLink, after: int) -> None:
-        self._handlers.gossip.graph_wanted(link, after)
+    def graph_wanted(self, link: FrontendLink, after: int, digests: bytes = b"") -> None:
+        self._handlers.gossip.graph_wanted(link, after, digests)
 
     def writable(self, link: FrontendLink) -> None:
         self._handlers.gossip.writable(link)

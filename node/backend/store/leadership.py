@@ -12,6 +12,7 @@ from node.backend.store.engine import engine_of
 from node.backend.store.lease_holder import LANE, DatabaseFailure, LeaseDatabase, LeaseRow
 from node.backend.store.standby_reports import StandbyReporter
 from node.backend.store.store import CommitPosition, Store
+from node.backend.store.tables import RowReader
 from node.backend.store.watermark import Watermark
 from node.config.fitness import Fitness
 from node.config.model import BackendConfig
@@ -55,6 +56,10 @@ class Candidate(Protocol):
 
     async def stand_by(self, leader: CurrentLeader, config: BackendConfig) -> None:
         """After each look at another backend's lease. `config` has the node's settings."""
+        ...
+
+    def warm_up(self, reader: RowReader, node_id: bytes) -> None:
+        """Name the database from which to load in advance, if it has to wait."""
         ...
 
     def stop(self, epoch: int | None) -> None:
@@ -113,6 +118,8 @@ async def _lead(
         seed = _checked_seed(config, known, standby=standby)
         reporter = None if seed is None else StandbyReporter(config, runtime, seed, start_check)
         watermark = _StandbyWatermark(config, runtime, None if seed is None else _node_id(seed))
+        if candidate is not None and database.reader is not None and seed is not None:
+            candidate.warm_up(database.reader, _node_id(seed))
         election = _Election(runtime, database, watermark, waiting, reporter, candidate)
         await election.win(_DatabaseRetries(runtime, patience_s, on_error))
         epoch = lease.epoch

@@ -13,6 +13,7 @@ from node.backend.store.lease_deadline import (
     taken_over,
 )
 from node.backend.store.store import CommitPosition, Store
+from node.backend.store.tables import RowReader
 from node.errors import FatalError, Refused
 from node.runtime import logs
 from node.runtime.runtime import Runtime
@@ -236,3 +237,4 @@ class LeaseDatabase(NamedTuple):
     prepare: Callable[[], bytes | None]  # creates the tables of a new one; returns its node id, if it has one
     open_store: Callable[[], Store]  # once the lease is ours
     explain: Callable[[Exception], DatabaseFailure]
+    reader: RowReader | None = None  # of PostgreSQL, without the lease

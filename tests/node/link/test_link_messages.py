@@ -47,6 +47,7 @@ SAMPLES: dict[str, m.ControlMessage] = {
         m.DrainFrontend(60.0),
         m.LeaderReport("f1", 7, True, 1.5, True),
         m.TakenOver(8),
+        m.GraphDiffers((1, 8_190)),
         m.GraphRequest(-1),
         m.GraphSynced(42),
         m.GossipVerdicts(((1, 0), (2, 4))),
