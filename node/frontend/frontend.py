@@ -67,6 +67,7 @@ MAX_PONG_SIZE = 256  # requested in our pings: cheap cover traffic
 _VERDICTS = frozenset(GossipVerdict)
 NUMBER_BITS = 24  # low bits of a session number; the high bits are the frontend's start time in seconds
 
+CAPABILITIES = (DRAINS, KNOWS, ONIONS, REDIALS, INTERACTIVE_TX, SYNC_ROUNDS)
 TRAFFIC_PER_BEAT = 100  # sessions
 
 log = logs.get("frontend")
@@ -115,15 +116,7 @@ class Frontend:
         self._proxies = IpNetworks(config.proxy_from)
         self._counted = (now_s, 0, 0)  # at the last status: time, connections accepted, bytes served
         self._outgoing = OutboundConnector(runtime, config)
-        self.uplink.capabilities = (
-            *self._outgoing.capabilities,
-            DRAINS,
-            KNOWS,
-            ONIONS,
-            REDIALS,
-            INTERACTIVE_TX,
-            SYNC_ROUNDS,
-        )
+        self.uplink.capabilities = (*self._outgoing.capabilities, *CAPABILITIES)
         if self.sync is not None or len(self._backends) > 1:  # one address may stand for several backends
             self.uplink.capabilities += (STANDBYS,)
         self.gossip = FrontendGossip(runtime, self.uplink, self.connections, self.answers)
