@@ -80,6 +80,8 @@ class BitcoindConnections:
 
 def open_store(config: BackendConfig) -> Store:
     """The SQLite database of this host. Raises Refused."""
+    if config.require_replication:
+        raise Refused("require_replication: SQLite has no replica; set `database`, or remove this setting")
     config.directory.mkdir(parents=True, exist_ok=True)
     return SqliteStore(config.directory / DATABASE)
 

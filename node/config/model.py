@@ -190,7 +190,10 @@ class BackendConfig(ConfigSection, frozen=True):
     ] = ""
     lease_s: Annotated[
         float,
-        about("Length of the leader's lease on PostgreSQL. A standby takes over when it expires.", ge=0.5),
+        about(
+            "Length of the leader's lease on PostgreSQL. A standby takes over when it expires, or after 18% of it if the leader is silent.",
+            ge=0.5,
+        ),
     ] = 10.0
     link: Annotated[str, about("Address on which frontends connect. If empty, DATA_DIR/link.sock.")] = ""
     link_group_access: Annotated[
@@ -272,6 +275,12 @@ class BackendConfig(ConfigSection, frozen=True):
     ] = ""
     admission: AdmissionConfig = AdmissionConfig()
     exposure: ExposureConfig = ExposureConfig()
+    require_replication: Annotated[
+        bool,
+        about(
+            "Commit nothing while PostgreSQL waits for no synchronous replica. The node then stands still."
+        ),
+    ] = False
 
     def __post_init__(self) -> None:
         _fill_tls(self)

@@ -32,7 +32,7 @@ ALIKE_ON_HOSTS = (
 OF_HOST = (
     *ALIKE_ON_HOSTS,
     *("data_dir", "database", "lease_s", "link", "link_group_access", "api", "api_tls", "admin"),
-    *("bitcoind", "cluster", "log", "tls", "web", "file_id"),
+    *("bitcoind", "cluster", "log", "tls", "web", "file_id", "require_replication"),
     *("tor.address_file", "wallet.kind", "wallet.birthday_height", "wallet.birthday_s"),
 )
 # What `Backend.reconfigure` puts into force at once. Every other key waits for the next start or takeover.

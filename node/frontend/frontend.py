@@ -122,10 +122,8 @@ class Frontend:
         self.gossip = FrontendGossip(runtime, self.uplink, self.connections, self.answers)
         self.rules = SessionParams(features=Features(), chain_hash=bytes(32))
         self.limits = SessionSettings()
-        self.messages_in = 0
-        self.messages_out = 0
-        self.bytes_in = 0
-        self.bytes_out = 0
+        self.messages_in = self.messages_out = 0
+        self.bytes_in = self.bytes_out = 0
         self._unreported: list[int] = []  # sessions whose traffic the next heartbeats report
         self.endings = DisconnectCounts()
         self.draining: DrainSchedule | None = None

@@ -17,8 +17,9 @@ from lnsim.scenario.model import ClusterSpec
 from lnsim.scenario.stage import Stage
 from lnsim.scenario.workloads import BACKEND, HUB
 from lnsim.stages.cluster.stage import ClusterStage
-from node.backend.store.lease_deadline import RENEW_SHARE
+from node.backend.store.lease_deadline import renewal_interval_s
 from node.errors import Refused
+from node.link.heartbeats import BEAT_INTERVAL_S
 
 ROUND_LIMIT_S = 60.0  # beyond the lease
 
@@ -50,12 +51,15 @@ class LnnodeFailoverCluster:
 
     def __init__(self, context: RunContext, lease_s: float) -> None:
         self.limit_s = lease_s + ROUND_LIMIT_S
-        self.heartbeat_s = lease_s * RENEW_SHARE
+        self.heartbeat_s = max(renewal_interval_s(lease_s), BEAT_INTERVAL_S)
         self._context = context
 
     async def has_all_processes(self) -> bool:
         context = self._context
         if not all(process.is_up for process in cluster_of(context).supervisor.children.values()):
+            return False
+        backends = await calls(context.node(HUB)).backends()
+        if not any(each["state"] == "standby" and not each["objection"] for each in backends):
             return False
         return len((await calls(context.node(HUB)).getinfo())["frontends"]) == len(context.stage.frontends)
 

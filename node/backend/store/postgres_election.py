@@ -35,7 +35,7 @@ def postgres_of(config: BackendConfig) -> LeaseDatabase:
     return LeaseDatabase(
         lease,
         partial(prepare, url, lease.servers),
-        partial(PostgresStore, url, lease),
+        partial(PostgresStore, url, lease, require_replication=config.require_replication),
         _explain,
         StandbyReader(url),
     )

@@ -14,7 +14,7 @@ from node.backend.store.lease_deadline import taken_over
 from node.backend.store.postgres_pipeline import PostgresPipeline
 from node.backend.store.postgres_reader import PostgresReader
 from node.backend.store.postgres_session import POOLED, FsyncOff, is_pooled, session_on
-from node.backend.store.replication import Replication, read_replication
+from node.backend.store.replication import REQUIRE, Replication, read_replication
 from node.backend.store.store import (
     SCHEMA,
     SCHEMA_VERSION,
@@ -129,9 +129,10 @@ class PostgresStore(Store):
 
     has_reports = True
 
-    def __init__(self, url: str, lease: LeaderLease) -> None:
+    def __init__(self, url: str, lease: LeaderLease, *, require_replication: bool = False) -> None:
         """`lease` has been taken at `url`. Raises Refused for the database of a newer release, psycopg's errors."""
         self._lease = lease
+        self._guards = ((REQUIRE, ()),) if require_replication else ()
         self.epoch = lease.epoch
         self.found = CommitPosition(lease.found_epoch, lease.commits)
         self._session = session_on(lease.servers, leases.STORE_NAME, lease.verify)
@@ -190,7 +191,9 @@ class PostgresStore(Store):
         is_first_try, self._is_repeating = not self._is_repeating, True
         turn = TURN.decode(), (self.epoch, self._lease.commits, is_first_try)
         try:
-            commits = self._pipeline.commit((turn, *combined(statements)), at_once=is_first_try)
+            commits = self._pipeline.commit(
+                (turn, *self._guards, *combined(statements)), at_once=is_first_try
+            )
         except psycopg.Error as error:
             if error.sqlstate == leases.ROLLED_BACK:
                 raise self._lease.went_back(db) from error

@@ -10,6 +10,12 @@ QUERY = (
     "ARRAY(SELECT coalesce(host(client_addr), '') FROM pg_stat_replication WHERE application_name <> 'pg_basebackup'), "
     "(SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'physical' AND NOT temporary)"
 )
+# Part of each transaction, with an error after which it is retried.
+REQUIRE = (
+    "DO $$ BEGIN IF current_setting('synchronous_standby_names') = '' THEN "
+    "RAISE EXCEPTION 'require_replication is set, and the server waits for no synchronous replica' "
+    "USING ERRCODE = 'object_not_in_prerequisite_state'; END IF; END $$"
+)
 
 
 class Replication(NamedTuple):

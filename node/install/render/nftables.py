@@ -148,7 +148,7 @@ def _database_hosts(cluster: Deployment, wall: FirewallOptions) -> list[Network]
             "give the IP address of each server with --database-host"
         )
     return [
-        *filter(None, map(_network, cluster.database_hosts)),
+        *(each for each in map(_network, cluster.database_hosts) if each),
         *_networks(wall.database_hosts, "--database-host"),
     ]
 

@@ -60,6 +60,19 @@ async def test_a_replica_that_is_no_longer_waited_for(servers, site):
     assert "database" in await single_points(site)
 
 
+async def test_a_node_that_requires_replication_waits_for_it(servers, site):
+    primary, _, url = servers
+    site.settings |= {"database": url, "require_replication": True}
+    configure(primary, "synchronous_standby_names", "*")
+    await site.start_backend()
+    configure(primary, "synchronous_standby_names", "")
+    invoice = asyncio.ensure_future(site.api.invoice(amount_msat=1_000))
+    await until(lambda: "require_replication" in raised(site, "database_unavailable"))
+    assert (invoice.done(), primary.execute("SELECT count(*) FROM invoices", url)) == (False, [(0,)])
+    configure(primary, "synchronous_standby_names", "*")
+    assert await invoice
+
+
 async def test_a_dead_frontend_and_the_address_that_it_served(site):
     await site.start_backend()
     first, _ = await site.add_frontend("f1"), await site.add_frontend("f2")
