@@ -521,8 +521,8 @@ BUGS = (
     Bug(
         "channels of the graph that are loaded are not watched on the chain",
         "backend/graph/graph_service.py",
-        "                self._outputs.watch_public(gossip.channel_fields(raw))\n",
-        "",
+        "self._outputs.watch_public(gossip.channel_fields(channel.announcement))",
+        "pass",
         needs="data_loss,force_close",
     ),
     Bug(
