@@ -76,8 +76,22 @@ def layers() -> str:
     )
 
 
+DECISIONS_BY_SUBJECT = {
+    "Channels and their safety": (9, 17, 34, 44, 52, 53, 54, 56, 64, 79, 91, 92, 93, 94, 102, 103),
+    "Chain, wallet and fees": (18, 29, 30, 41, 42, 55, 83),
+    "Payments, peers and gossip": (27, 35, 37, 38, 39, 40, 68, 69, 70),
+    "Cluster": (10, 11, 12, 14, 22, 46, 47, 48, 49, 58, 99, 100, 101, 106),
+    "Operation, storage and APIs": (16, 19, 23, 24, 32, 45, 72, 73, 81, 82, 104, 105),
+    "Simulator": (7, 13, 21, 33, 43, 50, 60, 66, 85, 90, 95, 96, 97, 98, 107),
+    "Code, libraries and tests": (1, 2, 3, 4, 5, 8, 15, 20, 26, 28, 51, 57, 89),
+}
+
+
 def decisions() -> str:
-    files = sorted((ROOT / "docs" / "decisions").glob("0*.md"))
-    return "\n".join(
-        f"- [{path.read_text().splitlines()[0].removeprefix('# ')}]({path.name})" for path in files
-    )
+    subjects = {number: subject for subject, numbers in DECISIONS_BY_SUBJECT.items() for number in numbers}
+    lines = {subject: [f"\n## {subject}\n"] for subject in DECISIONS_BY_SUBJECT}
+    for path in sorted((ROOT / "docs" / "decisions").glob("0*.md")):
+        assert int(path.name[:4]) in subjects, f"add {path.name} to DECISIONS_BY_SUBJECT"
+        title = path.read_text().splitlines()[0].removeprefix("# ")
+        lines[subjects[int(path.name[:4])]].append(f"- [{title}]({path.name})")
+    return "\n".join(line for group in lines.values() for line in group)

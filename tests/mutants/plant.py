@@ -1,6 +1,6 @@
 """What `lnsim explore` would miss: bugs are planted in copies of the node, one at a time, and hunted with random faults.
 
-`python tests/mutants/plant.py` writes a line for each as it is known, and in the end the table of docs/develop/mutation-testing.md.
+`python tests/mutants/plant.py` writes a line for each as it is known, and in the end a table. See docs/develop/mutation-testing.md.
 """
 
 import argparse
@@ -27,7 +27,7 @@ from unseen import UNSEEN, UNSEEN_FUNDINGS
 
 ROOT = Path(__file__).parents[2]
 HUNT = Path(__file__).with_name("hunt.py")
-TABLE = ROOT / "docs" / "develop" / "mutation-testing.md"
+
 COPIED = ("node", "lnsim", "lndapi", "tor", "tests")
 ALL = (*BUGS, *REVERTS, *UNSEEN, *UNSEEN_FUNDINGS)
 SEEDS = 200
@@ -59,7 +59,7 @@ def main() -> int:
         "--tries", type=int, default=None, help="only so many of these seeds, the likeliest first"
     )
     asked.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="bugs at a time")
-    asked.add_argument("--table", type=Path, default=None, help=f"write it there, as {TABLE.name} has it")
+    asked.add_argument("--table", type=Path, default=None, help="write the results there, in Markdown")
     asked.add_argument("--plain", action="store_true", help="seeds in plain order, whatever a mutant needs")
     asked.add_argument("--root", type=Path, default=ROOT, help="the checkout whose node and simulator run")
     sets = asked.add_mutually_exclusive_group()
@@ -212,8 +212,6 @@ def _cost(outcomes: list[Outcome]) -> str:
 
 
 def table(outcomes: list[Outcome], seeds: int) -> str:
-    """The page, but for what a person wrote above its table."""
-    before = TABLE.read_text().partition("<!-- table -->")[0] if TABLE.exists() else ""
     lines = [
         _summary(outcomes, seeds),
         "",
@@ -234,7 +232,7 @@ def table(outcomes: list[Outcome], seeds: int) -> str:
         )
         after, faults = f"{found['seconds']:.0f} s, try {found['tried']}", ", ".join(found["faults"])
         lines.append(f"| {bug.what} | {bug.file} | {found['seed']} | {after} | {faults} | {told} |")
-    return f"{before}<!-- table -->\n" + "\n".join(lines) + "\n"
+    return "\n".join(lines) + "\n"
 
 
 if __name__ == "__main__":
