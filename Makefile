@@ -15,7 +15,7 @@ QUIET := export PYTEST_ADDOPTS="$$PYTEST_ADDOPTS -qq"
 # The commands run from .venv, so tox's own virtualenvs need no pip.
 SIDE_BY_SIDE := VIRTUALENV_NO_SEED=1 $(BIN)/tox run-parallel --no-list-dependencies --parallel all --parallel-no-spinner -e
 
-.PHONY: venv demo check test test-all test-long test-repeat peers dist upgrade wheels clean
+.PHONY: venv demo check test test-all test-long test-repeat docs coverage peers dist upgrade wheels clean
 
 # Everything the project's commands need, in .venv; again when the wanted packages change.
 venv: $(VENV)/.done
@@ -72,7 +72,7 @@ test-all: venv peers
 
 # Hours, and not in CI: new seeds, new examples for the property tests, real Lightning nodes, all scenarios, the soaks.
 test-long: venv peers
-	@FIRST_SEED=$${FIRST_SEED:-$$(date +%s)} $(BIN)/tox run -e seeds,properties,neighbours,scenarios,soak
+	@FIRST_SEED=$${FIRST_SEED:-$$(date +%s)} $(BIN)/tox run -e seeds,opponent,properties,neighbours,scenarios,soak
 
 # The unit tests beside a load on every core, until a run fails. `make test-repeat ARGS='--runs 10 tests/node/frontend'`
 test-repeat: venv
@@ -81,6 +81,16 @@ test-repeat: venv
 # While you work: lint, types, and those unit tests that are quick.
 check: venv
 	@$(SIDE_BY_SIDE) lint,types,check
+
+# The manual as a site with search. A warning, such as a page outside the navigation, fails it.
+docs: | $(VENV)/pyvenv.cfg
+	@.ci/install $(VENV) --quiet --editable '.[docs]'
+	@NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
+	@echo "to read it: $(BIN)/mkdocs serve"
+
+# Branch coverage of the node by the tests that run it in their own process. `make coverage ARGS=tests/node/channel`
+coverage: venv
+	@$(BIN)/tox run -e coverage -- $(ARGS)
 
 # A wheel for hosts that run the node, and the versions that it was tested with.
 # pip fetches setuptools for the build, and installs nothing. Before version 25.3 it reads the first variable.
