@@ -3,6 +3,7 @@
 import pytest
 from abandoned_opens import abandon, elapse, name_outpoint
 from msgspec.structs import replace
+from planting import planted
 
 from node.backend.channels import channels
 from node.backend.store.tables import CHANNELS, REVOCATION_LOG
@@ -105,14 +106,15 @@ async def test_a_late_event_of_a_forgotten_open_leaves_the_next_owner_of_its_id_
     ("phase", "effect"),
     [(ChannelLifecycle.FORGOTTEN, fx.ForgetChannel()), (ChannelLifecycle.CLOSED, fx.ChannelFullyClosed())],
 )
-async def test_a_bug_elsewhere_deletes_nothing_of_an_open_channel(rig, monkeypatch, phase, effect):
+async def test_a_bug_elsewhere_deletes_nothing_of_an_open_channel(rig, phase, effect):
     await open_both(rig)
     await settled_forward(rig)
     backend, record, rows = rig.bench.backend, rig.bench.record(rig.alice), log_of(rig, rig.alice)
-    with monkeypatch.context() as patch:
-        patch.setattr(channels, "step", lambda channel, *_: (replace(channel, phase=phase), (effect,)))
-        with pytest.raises(AssertionError, match="evidence"):
-            backend.channels.apply(record, ev.NewBlock(rig.height))
+    with (
+        planted(channels, "step", lambda channel, *_: (replace(channel, phase=phase), (effect,))),
+        pytest.raises(AssertionError, match="evidence"),
+    ):
+        backend.channels.apply(record, ev.NewBlock(rig.height))
     backend.revocation_pruner.closed(record)
     await elapse(rig, 1)
     assert rig.channel(rig.alice).is_usable

@@ -7,6 +7,7 @@ from chain_rig import Rig
 from contract_kit import confirmed, spend
 from full_blocks import HTLC_SAT, claimed_in_time, deposit
 from msgspec.structs import replace
+from planting import planted
 
 from node.bitcoin.scripts import p2wsh
 from node.bitcoin.transaction import Transaction, TxIn, TxOut, parse, txid_of
@@ -135,13 +136,13 @@ async def lock(rig, peer, splice):
 
 @pytest.mark.parametrize("features", [replace(SPLICING, zero_fee_commitments=True)])
 @pytest.mark.parametrize("count", [pytest.param(1, id="control"), pytest.param(4, id="all_dust")])
-async def test_a_commitment_that_equals_ours_proves_no_data_loss(rig, expiry, monkeypatch, count):
+async def test_a_commitment_that_equals_ours_proves_no_data_loss(rig, expiry, count):
     """With every balance trimmed, both sides' commitments have the shared anchor alone, and one txid."""
     carol, kind = await splicing_peer(rig), ChannelType(anchors=False, zero_fee=True)
     await rig.bench.open_from(carol, funding_sat=100_000, push_msat=0, type=kind, feerate_per_kw=0)
     await lock(rig, carol, await splice_out(rig, carol, 98_700))
-    with monkeypatch.context() as patch:  # for Carol alone: the node takes no step meanwhile
-        patch.setattr(limits, "_check_own_balance", lambda *_, **__: None)
+    # for Carol alone: the node takes no step meanwhile
+    with planted(limits, "_check_own_balance", lambda *_, **__: None):
         for _ in range(count):
             carol.do(carol.half, ev.Add(9, 300_000, bytes(32), rig.height + 200, bytes(1_366)))
     carol.do(carol.half, ev.SignCommitment())
