@@ -325,7 +325,7 @@ def close_before_deadline(
     ch: Channel, deadline_heights: tuple[int, ...], keys: ChannelKeys, policy: ChannelAcceptanceLimits
 ) -> tuple[Channel, Effects]:
     """End the wait after a start if it would lose an HTLC that a force close can still save."""
-    is_urgent = any(height - ch.height in deadlines.URGENT_CLOSE_BLOCKS for height in deadline_heights)
+    is_urgent = any(0 < height - ch.height <= deadlines.URGENT_CLOSE_BLOCKS for height in deadline_heights)
     is_waiting = ch.phase in UPDATING and ch.is_broadcast_unsafe and not ch.restart.is_old_copy
     if not (is_urgent and is_waiting and htlc_deadline_reason(ch, policy)):
         return ch, ()

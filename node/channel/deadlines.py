@@ -22,9 +22,9 @@ CLOSE_FOR_FULFILLED_BLOCKS = 2 * REORGANISATION_BLOCKS + GRACE_BLOCKS + CLOSE_BL
 # from a snapshot cannot tell that its state is old. It leaves time to confirm a claim, so a peer cannot make
 # an HTLC time out by staying offline.
 DOUBT_BLOCKS = 2 * REORGANISATION_BLOCKS + GRACE_BLOCKS
-# After downtime there may be no such time. With so many blocks left, that wait ends at its first block. With none,
+# After downtime there may be no such time. With at most so many blocks left, that wait ends at its first block. With none,
 # the HTLC is probably one of an old snapshot.
-URGENT_CLOSE_BLOCKS = range(1, CONFIRMATION_BLOCKS + 1)
+URGENT_CLOSE_BLOCKS = CONFIRMATION_BLOCKS
 LAST_CLAIM_BLOCKS = CLOSE_FOR_FULFILLED_BLOCKS + 2  # a held HTLC is failed back this long before its expiry
 MIN_FINAL_BLOCKS = CLOSE_FOR_FULFILLED_BLOCKS + 6  # the least min_final_cltv_expiry_delta of our invoices
 # Core Lightning gives a keysend 22 blocks. One with less than MIN_FINAL_BLOCKS is fulfilled at once, and has a later
