@@ -118,15 +118,15 @@ def decide(
         # its output would take the fees that the channel's other HTLCs count on
         if rules.requires_wallet or (is_limited and cost_sat > max(0, free_sat)):
             refusal = Refusal(Cause.WALLET, legs[0][0].peer.node_id, legs[0][1], lacking_sat)
-    if is_limited and refusal is None and any(more_msat):
-        refusal = _over_limit(legs, more_msat, node_msat, lacking_sat, rules)
+    if is_limited and refusal is None and more_msat:
+        refusal = _over_limit(legs, usages, more_msat, node_msat, lacking_sat, rules)
     return Decision(usages, not lacking_sat, claim_sat, refusal)
 
 
-def _with_legs(legs: Sequence[Leg], *, is_funded: bool) -> tuple[list[ChannelUsage], int, int, list[int]]:
-    """The usages after each leg, the fee of the claim, all that the wallet needs more, and each leg's exposure."""
+def _with_legs(legs: Sequence[Leg], *, is_funded: bool) -> tuple[list[ChannelUsage], int, int, int]:
+    """The usages after each leg, the fee of the claim, all that the wallet needs more, and the added exposure."""
     usages: list[ChannelUsage] = []
-    claim_sat, cpfp_sat, more_msat = 0, 0, []
+    claim_sat = cpfp_sat = more_msat = 0
     for account, amount_msat, outputs in legs:
         before = usages[0] if usages and account is legs[0][0] else account.usage
         after = changed(before, account.costs, amount_msat, outputs, is_funded=is_funded)
@@ -135,17 +135,26 @@ def _with_legs(legs: Sequence[Leg], *, is_funded: bool) -> tuple[list[ChannelUsa
             claim_sat = claim_sat or account.costs.claim_sat
         cpfp_sat += after.wallet_sat - before.wallet_sat
         usages.append(after)
-        more_msat.append(after.exposure_msat - before.exposure_msat)
+        more_msat += after.exposure_msat - before.exposure_msat
     return usages, claim_sat, claim_sat + cpfp_sat, more_msat
 
 
 def _over_limit(
-    legs: Sequence[Leg], more_msat: Sequence[int], node_msat: int, lacking_sat: int, rules: ExposureRules
+    legs: Sequence[Leg],
+    usages: Sequence[ChannelUsage],
+    more_msat: int,
+    node_msat: int,
+    lacking_sat: int,
+    rules: ExposureRules,
 ) -> Refusal | None:
-    total_msat, is_one_peer = sum(more_msat), legs[0][0].peer is legs[-1][0].peer
-    for (account, amount_msat, _), msat in zip(legs, more_msat, strict=True):
-        is_peer_limit = account.peer.exposure_msat + (total_msat if is_one_peer else msat) > rules.peer_msat
-        if msat and (is_peer_limit or node_msat + total_msat > rules.node_msat):
+    first, last = legs[0][0].peer, legs[-1][0].peer
+    is_node_limit, room_msat = node_msat + more_msat > rules.node_msat, rules.peer_msat - more_msat
+    if not is_node_limit and first.exposure_msat <= room_msat and last.exposure_msat <= room_msat:
+        return None
+    for (account, amount_msat, _), usage in zip(legs, usages, strict=True):
+        msat = usage.exposure_msat - account.usage.exposure_msat
+        is_peer_limit = account.peer.exposure_msat + (more_msat if first is last else msat) > rules.peer_msat
+        if msat and (is_peer_limit or is_node_limit):
             is_unfunded = lacking_sat and amount_msat >= account.costs.dust_msat
             cause = account.costs.cause or (Cause.WALLET if is_unfunded else Cause.TOO_SMALL)
             return Refusal(cause, account.peer.node_id, amount_msat, lacking_sat, not is_peer_limit)
@@ -157,7 +166,7 @@ def changed(
 ) -> ChannelUsage:
     """The usage with one HTLC more, or one less if the amount and the outputs are negative."""
     funded, unfunded_msat, outputs = usage.funded_msat, usage.unfunded_msat, usage.outputs + outputs
-    if not is_funded or costs.cause is not None or abs(amount_msat) < costs.dust_msat:
+    if not is_funded or costs.cause is not None or -costs.dust_msat < amount_msat < costs.dust_msat:
         unfunded_msat += amount_msat
     elif amount_msat > 0:
         at = bisect_right(funded, amount_msat)

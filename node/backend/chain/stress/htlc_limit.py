@@ -194,9 +194,14 @@ class HtlcLimit:
             self._set_usage(legs[index][0], usage)
 
     def _count_held(self, key: HtlcKey, legs: Sequence[Leg]) -> None:
-        free_sat = self._wallet_without_margin_sat - self.needed_sat
-        if not self.rules.expects_padding:  # there, nothing new may use what they lack
-            free_sat = sys.maxsize
+        # with `stress.limit_htlcs` alone, those that the wallet cannot pay for keep all new ones out
+        self._count_with(
+            key, legs, self._wallet_without_margin_sat if self.rules.expects_padding else sys.maxsize
+        )
+
+    def _count_with(self, key: HtlcKey, legs: Sequence[Leg], wallet_sat: int) -> None:
+        self.release(key)
+        free_sat = wallet_sat - self.needed_sat
         self._count(key, legs, exposure.decide(legs, 0, free_sat, self.rules, is_limited=False))
 
     def release(self, key: HtlcKey) -> None:
@@ -219,7 +224,9 @@ class HtlcLimit:
     def _expose(self, peer: PeerAccount, more_msat: int) -> None:
         before_msat, most_msat = peer.exposure_msat, self.rules.peer_msat
         peer.exposure_msat += more_msat
-        self._node_msat += min(peer.exposure_msat, most_msat) - min(before_msat, most_msat)
+        if before_msat > most_msat or peer.exposure_msat > most_msat:
+            more_msat = min(peer.exposure_msat, most_msat) - min(before_msat, most_msat)
+        self._node_msat += more_msat
 
     def recount(self) -> None:
         self.rules, height = self.current_rules(), self._height()
@@ -228,12 +235,14 @@ class HtlcLimit:
         channels = (record.channel for record in self._channels.by_id.values())
         busy = (ch for ch in channels if ch.offered or ch.received)
         held = [(key, legs) for ch in busy for key, legs in self._held(ch, height) if legs]
-        # all outputs first; then the wallet goes to the largest HTLCs, as the planner's does
         for key, legs in held:
-            self._count(key, legs, exposure.decide(legs, 0, 0, self.rules, is_limited=False))
-        for key, legs in sorted(held, key=lambda each: -each[1][0][1]):
-            self.release(key)
-            self._count_held(key, legs)
+            self._count_with(key, legs, sys.maxsize)
+        if self.needed_sat > self._wallet_without_margin_sat and self.rules.expects_padding:
+            # the wallet goes to the largest HTLCs, as the planner's does
+            for key, legs in held:
+                self._count_with(key, legs, 0)
+            for key, legs in sorted(held, key=lambda each: -each[1][0][1]):
+                self._count_held(key, legs)
         if self._config.enforce:
             for loss in self.losses.stored(height):
                 self._count_loss(loss.node_id, loss.amount_msat)
