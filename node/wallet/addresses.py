@@ -28,7 +28,7 @@ class AddressPool:
         self._issued = dict(zip(BRANCHES, issued or [0] * len(BRANCHES), strict=True))
         self._confirmed = dict.fromkeys(BRANCHES, 0)
         self._scripts: dict[AddressBranch, list[bytes]] = {branch: [] for branch in BRANCHES}
-        self._paid = set[bytes]()  # scripts, by any transaction
+        self._paid: dict[bytes, int] = {}  # by script: the lowest block that pays it, or 0
         self._turn = 0  # in a change window that is used up
         for branch in BRANCHES:
             self._watch(branch)
@@ -74,19 +74,23 @@ class AddressPool:
         self._turn += 1
         return KeyPath(*branch, choice[self._turn % len(choice)])
 
-    def paid(self, script: bytes, *, is_confirmed: bool) -> None:
+    def paid(self, script: bytes, height: int = 0) -> None:
         path = self.paths[script]
         branch, count = path.branch, path.number + 1
-        self._paid.add(script)
-        if is_confirmed and count > self._confirmed[branch]:
+        first = self._paid.get(script, 0)
+        self._paid[script] = min(first or height, height or first)
+        if height and count > self._confirmed[branch]:
             self._confirmed[branch] = count
         if count > self._issued[branch]:
             self._issued[branch] = count
             self._watch(branch)
 
-    def unconfirmed(self) -> None:
-        """Forget confirmations after a reorg. The caller reports the remaining ones again."""
-        self._confirmed = dict.fromkeys(BRANCHES, 0)
+    def disconnect(self, script: bytes, height: int) -> None:
+        """A reorg down to this height has removed a payment to the script."""
+        if self._paid.get(script, 0) > height:
+            self._paid[script], branch = 0, self.paths[script].branch
+            while (count := self._confirmed[branch]) and not self._paid.get(self._scripts[branch][count - 1]):
+                self._confirmed[branch] -= 1
 
     def widen_lookahead(self) -> None:
         self.is_wide = True

@@ -101,10 +101,8 @@ def history(tracker: UtxoTracker) -> Iterator[TrackedTx]:
     return (each for each in tracker.newest_first() if tracker.moves_funds(each.tx))
 
 
-def counts(tracker: UtxoTracker, known: TrackedTx, height: int) -> bool:
-    """Whether it is in the mempool or in a block, and no immature coinbase."""
-    if not known.height:
-        return tracker.is_in_mempool(known.tx.txid)
+def is_mature(known: TrackedTx, height: int) -> bool:
+    """Of a transaction in a block."""
     return not known.is_coinbase or height - known.height + 1 >= MATURITY
 
 

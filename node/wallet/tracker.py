@@ -6,6 +6,7 @@ Coins and balances are derived from those, so a reorg, a replacement, an evictio
 
 from bisect import bisect_left, insort
 from collections.abc import Collection, Iterable, Iterator
+from itertools import chain
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -86,7 +87,9 @@ class UtxoTracker:
         self._derived: UnconfirmedState | None = None
         for each in known:
             self._insert(each)
-        self._rebuild()
+        for each in self.known.values():
+            if each.height:
+                self._confirm(each)
 
     # updates
 
@@ -117,8 +120,12 @@ class UtxoTracker:
         gone = self._mined[bisect_left(self._mined, (height + 1, 0), key=_age) :]
         for known in gone:
             self._put(replace(known, height=0, block_hash=b""))
-        if gone:
-            self._rebuild()
+            for coin in self._coins_of(known):
+                self._utxos.pop(coin.outpoint, None)
+                self.addresses.disconnect(coin.script, height)
+        for txid in dict.fromkeys(each.txid for known in gone for each in known.tx.inputs):
+            if (parent := self.known.get(txid)) is not None and parent.height:
+                self._confirm(parent)
 
     def add(self, tx: ChainTransaction, now_s: int) -> bool:
         """Add a transaction that may be in the mempool. Returns whether it concerns us."""
@@ -164,9 +171,8 @@ class UtxoTracker:
     # queries
 
     def newest_first(self) -> Iterator[TrackedTx]:
-        """Unconfirmed transactions, then confirmed ones. The tracker must not change during iteration."""
-        yield from sorted((self.known[txid] for txid in self._outside), key=_age)[::-1]
-        yield from reversed(self._mined)
+        """Unconfirmed transactions, then confirmed ones, as they are now."""
+        return chain(sorted((self.known[txid] for txid in self._outside), key=_age)[::-1], self._mined[::-1])
 
     def ours(self, outpoint: Outpoint) -> TxOut | None:
         """The output, if it pays us; spent or not."""
@@ -416,7 +422,7 @@ class UtxoTracker:
             self._outside[txid] = None
         for output in known.tx.outputs:
             if output.script in self.addresses.paths:
-                self.addresses.paid(output.script, is_confirmed=False)
+                self.addresses.paid(output.script)
 
     def _confirm(self, known: TrackedTx) -> list[Outpoint]:
         for each in known.tx.inputs:
@@ -424,15 +430,8 @@ class UtxoTracker:
             self.unverified.discard(each.outpoint)
         new = []
         for coin in self._coins_of(known):
-            self.addresses.paid(coin.script, is_confirmed=True)
+            self.addresses.paid(coin.script, known.height)
             if not any(self.known[each].height for each in self._spenders.get(coin.outpoint, ())):
                 new += [] if coin.outpoint in self._utxos else [coin.outpoint]
                 self._utxos[coin.outpoint] = coin
         return new
-
-    def _rebuild(self) -> None:
-        self._utxos.clear()
-        self.addresses.unconfirmed()
-        for known in self.known.values():
-            if known.height:
-                self._confirm(known)

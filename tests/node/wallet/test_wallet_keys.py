@@ -34,9 +34,9 @@ def test_only_private_descriptors_have_secrets():
 def test_change_stays_in_a_window_above_the_last_confirmed_address():
     book = AddressPool(Keychain(ABANDON, "regtest"))
     assert [book.change().number for _ in range(CHANGE_WINDOW)] == list(range(CHANGE_WINDOW))
-    book.paid(book.keys.script(KeyPath("bech32", True, 9)), is_confirmed=False)
+    book.paid(book.keys.script(KeyPath("bech32", True, 9)))
     assert {book.change().number for _ in range(30)} == set(range(9)), "unpaid ones again"
-    book.paid(book.keys.script(KeyPath("bech32", True, 3)), is_confirmed=True)
+    book.paid(book.keys.script(KeyPath("bech32", True, 3)), height=1)
     assert max(book.change().number for _ in range(30)) == 3 + CHANGE_WINDOW
 
 
@@ -47,13 +47,13 @@ def test_receive_addresses_end_where_a_recovery_would(monkeypatch):
     assert [each.number for each in given] == list(range(25))
     with pytest.raises(Refused, match="25 addresses in a row are unpaid"):
         book.receive("bech32")
-    book.paid(book.keys.script(given[0]), is_confirmed=True)
+    book.paid(book.keys.script(given[0]), height=1)
     assert book.receive("bech32").number == 25
 
 
 def test_restores_skip_addresses_but_never_the_gap_limit():
     book = AddressPool(Keychain(ABANDON, "regtest"))
-    book.paid(book.keys.script(KeyPath("bech32", False, 2)), is_confirmed=True)
+    book.paid(book.keys.script(KeyPath("bech32", False, 2)), height=1)
     for _ in range(4):
         book.skip_lost()
     assert 12 < book.receive("bech32").number < 2 + GAP_LIMIT

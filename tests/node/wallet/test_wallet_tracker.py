@@ -12,6 +12,7 @@ from node.wallet.tracker import UtxoTracker
 
 KEYS = Keychain(bytes(32), "regtest")
 OURS, THEIRS = KEYS.script(KeyPath("bech32", False, 0)), b"\0\x14" + bytes(20)
+LATER = [KEYS.script(KeyPath("bech32", False, number)) for number in (3, 7)]
 
 
 def transaction(outpoints, *outputs):
@@ -42,7 +43,9 @@ def test_reorgs_restarts_and_rescans_come_to_the_same_utxos(draw):
 
     for step in range(25):
         inputs = draw.sample(sorted(utxos()), draw.randint(1, 2))
-        tx = transaction(inputs, *((1_000 + step, draw.choice((OURS, THEIRS))) for _ in range(2)))
+        tx = transaction(
+            inputs, *((1_000 + step, draw.choice((OURS, *LATER, THEIRS, THEIRS))) for _ in range(2))
+        )
         match draw.choice(("mine", "mine", "see", "reorg", "restart", "rescan")):
             case "mine":
                 chain.append(tx)
@@ -57,7 +60,11 @@ def test_reorgs_restarts_and_rescans_come_to_the_same_utxos(draw):
             case "rescan":
                 for height, each in enumerate(chain, 1):
                     book.connect(block(each), height, 0)
-        assert held(book) == {place: height for place, (script, height) in utxos().items() if script == OURS}
+        assert held(book) == {
+            place: height for place, (script, height) in utxos().items() if script != THEIRS
+        }
+        restarted = UtxoTracker(AddressPool(KEYS), book.known.values())
+        assert book.addresses.gap("bech32") == restarted.addresses.gap("bech32")
         by_age = sorted(book.known.values(), key=lambda each: (not each.height, each.height), reverse=True)
         assert [each.height for each in book.newest_first()] == [each.height for each in by_age]
         assert set(book.newest_first()) == set(by_age)

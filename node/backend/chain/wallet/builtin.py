@@ -1,7 +1,7 @@
 """The built-in on-chain wallet: keys from the node's seed, with bitcoind only for chain data."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from node.backend.chain.bitcoind.chain_client import (
     AddressType,
@@ -30,6 +30,7 @@ from node.bitcoin.transaction import TxOut, parse
 from node.bitcoin.wallet_transaction import WalletTransaction
 from node.errors import DoesNotExist, Invalid, Refused
 from node.runtime import logs
+from node.runtime.batched_iteration import CHUNK_SIZE, collect, one_by_one
 from node.runtime.runtime import Runtime
 from node.wallet import funds, signing
 from node.wallet.addresses import GAP_LIMIT, AddressPool
@@ -144,7 +145,9 @@ class BuiltinWallet:
 
     async def receive_addresses(self) -> dict[str, bool]:
         await self.sync.fresh(lists=True)
-        return {self.address(script): is_paid for script, is_paid in self._addresses.received()}
+        return dict(
+            await collect((self.address(script), is_paid) for script, is_paid in self._addresses.received())
+        )
 
     async def wallet_accounts(self) -> list[WalletAccount]:
         return [
@@ -211,14 +214,16 @@ class BuiltinWallet:
 
     async def wallet_history(self, outputs: int) -> list[WalletTxSummary]:
         await self.sync.fresh(lists=True)
-        entries = list[WalletTxSummary]()
-        for known in funds.history(self.tracker):
-            entry = self._entry(known)
+        return await collect(self._newest_entries(outputs), CHUNK_SIZE)
+
+    def _newest_entries(self, outputs: int) -> Iterator[WalletTxSummary]:
+        # each as it is when its turn comes
+        current = filter(None, (self.tracker.known.get(each.tx.txid) for each in funds.history(self.tracker)))
+        for number, entry in enumerate(map(self._entry, current)):
             outputs -= max(1, len(entry.addresses))
-            if entries and outputs < 0:
-                break
-            entries.append(entry)
-        return entries
+            if number and outputs < 0:
+                return
+            yield entry
 
     def _entry(self, known: TrackedTx) -> WalletTxSummary:
         tracker, tx = self.tracker, known.tx
@@ -237,16 +242,26 @@ class BuiltinWallet:
 
     async def wallet_transactions(self) -> list[WalletTransaction]:
         await self.sync.fresh(lists=True)
-        return [
-            WalletTransaction(known.tx, known.time_s, known.height, self.tracker.our_outputs(known.tx))
-            for known in reversed(list(funds.history(self.tracker)))
-            if funds.counts(self.tracker, known, self._height)
+        tracker, height = self.tracker, self._height
+        in_mempool = set(
+            filter(tracker.is_in_mempool, tracker.unconfirmed.active)
+        )  # a block may come meanwhile
+        found = [
+            WalletTransaction(known.tx, known.time_s, known.height, ours)
+            async for known in one_by_one(tracker.newest_first(), CHUNK_SIZE)
+            if (funds.is_mature(known, height) if known.height else known.tx.txid in in_mempool)
+            and ((ours := tracker.our_outputs(known.tx)) or tracker.our_inputs(known.tx))
         ]
+        return found[::-1]
 
     async def raw_wallet_transactions(self, txids: Iterable[bytes]) -> dict[bytes, bytes]:
         await self.sync.fresh(lists=True)
-        found = (self.tracker.known.get(txid) for txid in txids)
-        return {each.tx.txid: each.tx.raw for each in found if each and self.tracker.moves_funds(each.tx)}
+        found = map(self.tracker.known.get, txids)
+        return {
+            each.tx.txid: each.tx.raw
+            async for each in one_by_one(found, CHUNK_SIZE)
+            if each and self.tracker.moves_funds(each.tx)
+        }
 
     async def wallet_transaction(self, txid: bytes) -> bytes:
         return self._require_known_tx(txid).tx.raw
@@ -254,10 +269,10 @@ class BuiltinWallet:
     async def wallet_details(self, txs: Sequence[bytes], network: str) -> list[TxOwnership]:
         del network  # the keys have it
         await self.sync.fresh()
-        return [
+        return await collect(
             TxOwnership(tx.raw, self.tracker.our_inputs(tx), self.tracker.our_outputs(tx))
             for tx in map(parse_transaction, txs)
-        ]
+        )
 
     async def unconfirmed_txids(self) -> list[bytes]:
         """The unconfirmed transactions that reserve their inputs. An evicted fee bump does not."""
