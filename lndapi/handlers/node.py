@@ -1,5 +1,6 @@
 """Node info, state and version, signed messages, and block notifications."""
 
+from collections import Counter
 from collections.abc import AsyncIterator
 
 from lndapi.calls import serve
@@ -28,10 +29,12 @@ OPEN = ("normal", "shutting_down", "negotiating")  # until a closing transaction
 
 @serve("lnrpc.Lightning.GetInfo")
 async def get_info(node: HandlerContext, _: ln.GetInfoRequest) -> ln.GetInfoResponse:
-    info, channels = await node.api.getinfo(), await node.api.channels()
-    phases = [view["phase"] for view in channels]
+    info = await node.api.getinfo()
+    phases, active = Counter(info.get("channels_by_phase")), info.get("channels_usable", 0)
+    if not phases:  # an older backend does not tell
+        channels = await node.api.channels()
+        phases, active = Counter(view["phase"] for view in channels), sum(view["usable"] for view in channels)
     is_synced = info["chain_failure"] is None and info["chain_trouble"] is None
-    active = sum(view["usable"] for view in channels)
     return ln.GetInfoResponse(
         version=f"{VERSION} commit=lnnode-{info['version']}",
         commit_hash=f"lnnode-{info['version']}",
@@ -39,9 +42,9 @@ async def get_info(node: HandlerContext, _: ln.GetInfoRequest) -> ln.GetInfoResp
         alias=info["alias"],
         color=info["color"],
         features=feature_map(int(info["features"], 16)),
-        num_pending_channels=phases.count("funding_confirmed"),
+        num_pending_channels=phases["funding_confirmed"],
         num_active_channels=active,
-        num_inactive_channels=sum(phase in OPEN for phase in phases) - active,
+        num_inactive_channels=sum(phases[phase] for phase in OPEN) - active,
         num_peers=info["peers"],
         block_height=info["block_height"],
         block_hash=info["block_hash"],

@@ -24,7 +24,7 @@ class LedgerEntryKind(StrEnum):
     RECOVERY = "recovery"
 
 
-class OnChainEntry(Struct, frozen=True):
+class OnChainEntry(Struct, frozen=True, gc=False):
     """`fee_msat` is part of the two changes. The time is the wallet's for the transaction, else that of the block."""
 
     kind: LedgerEntryKind

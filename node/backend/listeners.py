@@ -111,6 +111,7 @@ class ChannelListener:
     def returned(self, record: ChannelRecord, before: Availability) -> None:
         if before is Availability.GONE:
             self._announcer.returned(record, self._switchboard.session_of(record.node_id))
+        self._announcer.shortlist.consider(record)
         self._wake_payments(record.node_id)
 
     def announced(self, record: ChannelRecord, effect: fx.AnnounceChannel) -> None:

@@ -4,11 +4,13 @@ No message forbids a connected peer to add an HTLC, so only a closed connection 
 when the node stops.
 """
 
+import asyncio
 from functools import partial
+from itertools import islice
 
 from node.backend.channels.channels import ChannelRegistry
 from node.backend.channels.openings import ChannelOpener
-from node.backend.graph.announcer import Announcer
+from node.backend.graph.announcer import POLICIES_PER_COMMIT, Announcer
 from node.backend.graph.policy_store import MAINTENANCE, NOTHING
 from node.backend.payments.sending import PaymentSender
 from node.backend.peers.switchboard import IN_MAINTENANCE, Switchboard
@@ -16,6 +18,7 @@ from node.backend.relay.htlcs import HtlcSwitch
 from node.backend.store.journal import Journal
 from node.channel.model import ENDED, STEADY, Channel, PeerConnectivity
 from node.payment.routing_policy import PolicyOverride
+from node.runtime.batched_iteration import CHUNK_SIZE, one_by_one
 from node.wire.ids import NodeId
 
 
@@ -35,6 +38,7 @@ class MaintenanceSwitch:
         self._journal = journal
         self._channels = channels
         self._announcer = announcer
+        self._announcing = asyncio.Lock()  # peers stay connected until they have the channel_updates
         self._switchboard = switchboard
         self._htlcs = htlcs
         self._sending = sending
@@ -48,27 +52,28 @@ class MaintenanceSwitch:
 
     def resume(self) -> None:
         """Call it after the stored HTLCs are decided: only new ones are refused."""
-        self._htlcs.refuses_new = self._sending.refuses_new = self._opener.refuses_new = self.is_on
+        self._refuse_new(is_on=self.is_on)
         self.on_tick()
 
-    def set(self, *, is_on: bool) -> None:
-        for record in self._announcer.set_policy(
-            MAINTENANCE, PolicyOverride(disabled=True) if is_on else NOTHING
-        ):
-            self._announcer.renewed(record, self._switchboard.session_of(record.node_id))
-        self.resume()
-        if is_on:
-            for payment in self._sending.in_flight:
+    def _refuse_new(self, *, is_on: bool) -> None:
+        self._htlcs.refuses_new = self._sending.refuses_new = self._opener.refuses_new = is_on
+
+    async def set(self, *, is_on: bool) -> None:
+        async with self._announcing:
+            self._refuse_new(is_on=is_on)
+            for payment in self._sending.in_flight if is_on else ():
                 self._sending.cancel(payment.payment_hash, None)
-            # the next gossip flush would find them disconnected
-            for session in filter(None, map(self._switchboard.session_of, self._connected)):
-                self._announcer.greet(session)
-        else:
-            self._channels.gone.update(dict.fromkeys(self._channels.by_peer))  # they are dialled first
+            await self._announcer.set_policy(MAINTENANCE, PolicyOverride(disabled=True) if is_on else NOTHING)
+            async for peer in one_by_one(self._channels.by_peer, POLICIES_PER_COMMIT):
+                if not is_on:
+                    self._channels.gone[peer] = None  # it is dialled first
+                elif (session := self._switchboard.session_of(peer)) is not None:
+                    self._announcer.greet(session)  # the next gossip flush would find it disconnected
+        self.on_tick()
 
     def on_tick(self) -> None:
-        peers = self._channels.by_peer if self.is_on else ()
-        self._connected = dict.fromkeys(filter(self._switchboard.session_of, peers))
+        peers = self._channels.by_peer if self.is_on and not self._announcing.locked() else {}
+        self._connected = dict.fromkeys(filter(self._switchboard.connected.__contains__, peers))
         if self._connected and any(map(self._is_idle, self._connected)):
             self._journal.wake()
 
@@ -86,7 +91,7 @@ class MaintenanceSwitch:
 
     def _disconnect_idle(self) -> None:
         """After every commit, since a busy channel is idle only for an instant."""
-        for peer in list(filter(self._is_idle, self._connected)):
+        for peer in list(islice(filter(self._is_idle, self._connected), CHUNK_SIZE)):
             del self._connected[peer]
             self._journal.send(partial(self._disconnect, peer))  # behind the messages that are waiting
 
@@ -99,7 +104,7 @@ class MaintenanceSwitch:
     @property
     def pending_htlcs(self) -> int:
         """Also those of force-closed channels, which may have to be claimed by a deadline."""
-        channels = (record.channel for record in self._channels.by_id.values())
+        channels = (record.channel for record in self._channels.summary.with_htlcs)
         return sum(len(channel.offered) + len(channel.received) for channel in channels)
 
     @property

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator
+from operator import attrgetter
 
 from prometheus_client.metrics_core import Metric
 
@@ -12,6 +13,7 @@ from node.backend.api.handlers.lsp import state_of
 from node.backend.api.member_alarms import member_host_alarms
 from node.backend.api.tower_alarms import tower_state
 from node.backend.backend import Backend
+from node.backend.channels.summary import Trait
 from node.backend.health import readiness_problems
 from node.chain.failover import STANDINGS
 from node.chain.sync_health import CAUSES
@@ -117,7 +119,7 @@ def _links(node: Backend) -> Iterator[Metric]:
 
 def _peers(node: Backend) -> Iterator[Metric]:
     board = node.switchboard
-    connected = sum(1 for peer in board.peers.values() if peer.session is not None)
+    connected = len(board.connected)
     yield gauge("lnnode_peers_connected", "connected peers", connected)
     yield gauge("lnnode_peers_held", "sessions that frontends may hold for this backend", board.held.total())
     yield gauge("lnnode_peers_without_channels", "connected peers without channels", board.strangers)
@@ -134,19 +136,15 @@ def _peers(node: Backend) -> Iterator[Metric]:
 
 def _channels(node: Backend) -> Iterator[Metric]:
     htlcs, amounts = Counter(offered=0, received=0), Counter(offered=0, received=0)
-    usable = local_msat = remote_msat = 0
-    channels = [record.channel for record in node.channels.by_id.values()]
-    phases = Counter([channel.phase.value for channel in channels])
-    for channel in channels:  # each figure costs others some milliseconds where there are tens of thousands
-        if channel.local_commit is None:
-            continue
-        usable += channel.is_usable
-        view = channel.local_view
-        local_msat += view.local_msat
-        remote_msat += view.remote_msat
-        if channel.offered or channel.received:
-            htlcs.update(offered=len(channel.offered), received=len(channel.received))
-            amounts.update(offered=view.offered_msat, received=view.received_msat)
+    summary = node.channels.summary
+    phases, usable = Counter(summary.phases), len(summary[Trait.USABLE])
+    # in C, since a scrape cannot yield to the event loop
+    funded = filter(attrgetter("local_commit"), map(attrgetter("channel"), node.channels.by_id.values()))
+    views = list(map(attrgetter("local_view"), funded))
+    local_msat, remote_msat = (sum(map(attrgetter(side), views)) for side in ("local_msat", "remote_msat"))
+    for channel in (record.channel for record in summary.with_htlcs):
+        htlcs.update(offered=len(channel.offered), received=len(channel.received))
+        amounts.update(offered=channel.local_view.offered_msat, received=channel.local_view.received_msat)
     yield gauges("lnnode_channels", "channels by phase", ("phase",), _rows(phases))
     yield gauge("lnnode_channels_usable", "channels that can carry payments now", usable)
     sides: Rows = [(("local",), local_msat), (("remote",), remote_msat)]

@@ -267,6 +267,7 @@ class Node:
             self.dialler,
             self.handshakes,
             self.announcer.channel_of,
+            self.announcer.shortlist,
             dials_private_addresses=config.network == "regtest",
         )
         self.messenger = OnionMessenger(runtime, journal, self._secret, self.node_id, config.limits, ways)

@@ -84,6 +84,7 @@ class HttpServers:
         self._api = ApiServer(node.commands, *passwords, limited=limited)
         self._api.starting = lambda: node.waits_for or "it is loading its state"
         self._api.outage = partial(database_alarm, node)
+        self._api.give_way = node.journal.give_way
         self._early = self._runtime.spawn(self._answer_early(), "early API")
         if not self.has_api:
             self._closed_api = HttpServer(self._api.application, config.api_address, self._tls)

@@ -5,7 +5,7 @@ from msgspec import Struct
 from node.bitcoin.block import ChainTransaction
 
 
-class WalletTransaction(Struct, frozen=True):
+class WalletTransaction(Struct, frozen=True, gc=False):
     """A wallet transaction that is confirmed or in the mempool."""
 
     tx: ChainTransaction

@@ -92,6 +92,8 @@ class Info(Struct, frozen=True):
     peers: int
     channels: int
     bitcoinds: list[dict[str, Any]] = []
+    channels_usable: int | None = None
+    channels_by_phase: dict[str, int] = {}
 
 
 class Alarm(Struct, frozen=True):

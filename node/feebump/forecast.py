@@ -2,10 +2,13 @@
 
 The planner runs block by block on a copy of the wallet, and each channel closes at the height at which it really would.
 Each fee bump that reaches the feerate confirms, and the feerate stays constant. Blocks in which nothing can change are
-skipped. The generators yield to the event loop after each plan.
+skipped. The generators yield to the event loop after each plan, and after each batch of channels.
 """
 
-from collections.abc import Generator, Hashable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Generator, Hashable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain
+from operator import attrgetter
 from typing import TypeVar
 
 from msgspec import Struct
@@ -46,8 +49,10 @@ from node.feebump.planner.plan import plan
 from node.feebump.planner.pool import CHANGE_SCRIPT, payable_sat
 
 T = TypeVar("T")
+Item = TypeVar("Item")
 Work = Generator[None, None, T]
 
+BATCH = 200  # channels
 SWEEP_WEIGHT = 483  # BOLT 3, in a transaction with one P2WPKH output
 MAX_GROUPS_TIMES_HTLCS, MIN_GROUPS = 400, 3  # up to 20 HTLCs keep their own heights
 AMPLE_SAT = 21_000_000 * 100_000_000
@@ -125,20 +130,14 @@ class ForceCloseForecast(Struct, frozen=True, kw_only=True):
     costs: dict[bytes, CloseCost]  # by channel id
     unavoidable_sat: int  # of the loss: no deposit helps
     deposit_sat: int
-
-    @property
-    def fee_sat(self) -> int:
-        return sum(each.fee_sat for each in self.costs.values())
-
-    @property
-    def lost_sat(self) -> int:
-        return _lost_sat(self.costs)
+    fee_sat: int
+    lost_sat: int
 
 
 def forecast(
     closes: Sequence[ForecastClose], wallet: ForecastWallet, height: int, feerate_per_kw: int
 ) -> Work[ForceCloseForecast]:
-    closes = _coarsen_deadlines(closes, height)
+    closes = yield from _coarsen_deadlines(closes, height)
 
     def with_deposit(sat: int) -> _ForecastSimulation:
         coins = (
@@ -149,8 +148,10 @@ def forecast(
         return _ForecastSimulation(closes, replace(wallet, coins=coins), height, feerate_per_kw)
 
     costs = yield from with_deposit(0).run()
-    if _lost_sat(costs) == (dust_sat := sum(each.dust_sat for each in closes)):
-        return ForceCloseForecast(costs=costs, unavoidable_sat=dust_sat, deposit_sat=0)
+    fees_sat = sum((yield from _each(attrgetter("fee_sat"), costs.values())))
+    result = partial(ForceCloseForecast, costs=costs, fee_sat=fees_sat, lost_sat=_lost_sat(costs))
+    if _lost_sat(costs) == (dust_sat := sum(map(attrgetter("dust_sat"), closes))):
+        return result(unavoidable_sat=dust_sat, deposit_sat=0)
     ample = with_deposit(AMPLE_SAT)
     unavoidable_sat = min(_lost_sat(costs), _lost_sat((yield from ample.run())))
     deposit_sat = 0
@@ -164,22 +165,31 @@ def forecast(
             if _lost_sat((yield from with_deposit(deposit_sat).run())) <= unavoidable_sat:
                 break
             deposit_sat += max(deposit_sat, ample.needed_sat // 2) // 4
-    return ForceCloseForecast(costs=costs, unavoidable_sat=unavoidable_sat, deposit_sat=deposit_sat)
+    return result(unavoidable_sat=unavoidable_sat, deposit_sat=deposit_sat)
 
 
 def _lost_sat(costs: dict[bytes, CloseCost]) -> int:
-    return sum(each.lost_sat for each in costs.values())
+    return sum(map(attrgetter("lost_sat"), costs.values()))
 
 
-def _coarsen_deadlines(closes: Sequence[ForecastClose], height: int) -> Sequence[ForecastClose]:
+def _each(work: Callable[[Item], T], items: Iterable[Item]) -> Work[list[T]]:
+    """As `map`, with a pause after each batch."""
+    results = []
+    for item in items:
+        results.append(work(item))
+        if len(results) % BATCH == 0:
+            yield
+    return results
+
+
+def _coarsen_deadlines(closes: Sequence[ForecastClose], height: int) -> Work[Sequence[ForecastClose]]:
     """Bound the number of plans: many HTLCs come due in a few groups, each with its earliest.
 
     An HTLC keeps its time between close and deadline. Closes that coincide cost no less than closes apart.
     """
-    heights = sorted(
-        {htlc.close_height for close in closes for htlc in close.htlcs if htlc.close_height > height}
-    )
-    groups = max(MIN_GROUPS, MAX_GROUPS_TIMES_HTLCS // (sum(len(close.htlcs) for close in closes) or 1))
+    htlcs = list(chain.from_iterable(map(attrgetter("htlcs"), closes)))
+    heights = sorted({htlc.close_height for htlc in htlcs if htlc.close_height > height})
+    groups = max(MIN_GROUPS, MAX_GROUPS_TIMES_HTLCS // (len(htlcs) or 1))
     if len(heights) <= groups:
         return closes
     size = -(-len(heights) // groups)
@@ -194,7 +204,7 @@ def _coarsen_deadlines(closes: Sequence[ForecastClose], height: int) -> Sequence
             advanced_blocks=blocks,
         )
 
-    return [replace(close, htlcs=tuple(map(advanced, close.htlcs))) for close in closes]
+    return (yield from _each(lambda close: replace(close, htlcs=tuple(map(advanced, close.htlcs))), closes))
 
 
 def _close_height(close: ForecastClose) -> int:
@@ -210,27 +220,29 @@ class _ForecastSimulation:
     def __init__(
         self, closes: Sequence[ForecastClose], wallet: ForecastWallet, height: int, feerate_per_kw: int
     ) -> None:
-        self._closes = {each.channel_id: each for each in closes}
+        self._closes: dict[bytes, ForecastClose] = {}
         self._wallet = wallet
         self._height = height
         self._feerate_per_kw = feerate_per_kw
         self._coins = {each.utxo.outpoint: each for each in wallet.coins}
-        self._costs = {each.channel_id: CloseCost(each.opener_sat, lost_sat=each.dust_sat) for each in closes}
+        self._costs: dict[bytes, CloseCost] = {}
         self._unconfirmed: dict[bytes, CommitmentFeeRequest] = {}  # by channel id
         self._commitments: dict[bytes, CommitmentFeeRequest] = {}  # those of them that CPFP may confirm
-        self._late = {  # by payment, until its preimage comes
-            due.payment: (close, n) for close in closes for n, due in enumerate(close.htlcs) if due.is_late
-        }
+        self._late: dict[Hashable, tuple[ForecastClose, int]] = {}  # by payment, until its preimage comes
         self._htlcs: dict[Outpoint, HtlcFeeRequest] = {}  # unclaimed, by channel id and position
         self._lost_payments = set[Hashable]()
         self._plans = 0
-        self._open = sorted(closes, key=_close_height, reverse=True)  # the next to close is the last
-        self._exposures = {close.channel_id: _exposure(close) for close in closes if close.has_anchor}
+        self._open = list(closes)  # the next to close is the last
+        self._exposures: dict[bytes, ChannelExposure] = {}
         self.needed_sat = 0  # from the wallet, for what has a deadline
 
     def run(self) -> Work[dict[bytes, CloseCost]]:
+        yield from _each(self._add, self._open)
+        heights = yield from _each(_close_height, self._open)
+        order = sorted(range(len(heights)), key=heights.__getitem__, reverse=True)
+        self._open = list(map(self._open.__getitem__, order))
         while True:
-            self._close_what_is_due()
+            yield from self._close_what_is_due()
             self._drop_expired()
             if (yield from self._block()):
                 continue
@@ -238,21 +250,31 @@ class _ForecastSimulation:
             if (height := min(later, default=None)) is None:
                 break
             self._height = height
-        for name, each in self._unconfirmed.items():
-            self._account_for_stuck_close(self._closes[name], each)
+        yield from _each(self._account_for_stuck_close, self._unconfirmed)
         for name, position in self._htlcs:
             self._lose(self._closes[name], self._closes[name].htlcs[position])
         return self._costs
 
-    def _close_what_is_due(self) -> None:
+    def _add(self, close: ForecastClose) -> None:
+        self._closes[close.channel_id] = close
+        self._costs[close.channel_id] = CloseCost(close.opener_sat, lost_sat=close.dust_sat)
+        self._late |= {due.payment: (close, n) for n, due in enumerate(close.htlcs) if due.is_late}
+        if close.has_anchor:
+            self._exposures[close.channel_id] = _exposure(close)
+
+    def _close_what_is_due(self) -> Work[None]:
         due = []
         while self._open and _close_height(self._open[-1]) <= self._height:
             due.append(close := self._open.pop())
             self._exposures.pop(close.channel_id, None)
             self._request(close)
-        for close in due:
-            if close.is_confirmed or self._needs_no_child(close):
-                self._confirm(close)
+            if len(due) % BATCH == 0:
+                yield
+        yield from _each(self._confirm_without_child, due)
+
+    def _confirm_without_child(self, close: ForecastClose) -> None:
+        if close.is_confirmed or self._needs_no_child(close):
+            self._confirm(close)
 
     def _has_expired(self, deadline_height: int | None) -> bool:
         return deadline_height is not None and self._height >= deadline_height + REORGANISATION_BLOCKS
@@ -327,8 +349,12 @@ class _ForecastSimulation:
         if close.has_anchor and is_in_reach:
             self._commitments[close.channel_id] = commitment
 
-    def _account_for_stuck_close(self, close: ForecastClose, commitment: CommitmentFeeRequest) -> None:
-        cost = self._costs[close.channel_id]
+    def _account_for_stuck_close(self, channel_id: bytes) -> None:
+        close, commitment, cost = (
+            self._closes[channel_id],
+            self._unconfirmed[channel_id],
+            self._costs[channel_id],
+        )
         cost.is_waiting = not commitment.stakes
         cost.waiting_fee_sat = (
             commitment_cap_sat(commitment, self._feerate_per_kw, self._height)

@@ -9,7 +9,7 @@ are assumed valid, up to a limit).
 import struct
 from bisect import bisect_left, bisect_right
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from copy import copy
 from typing import assert_never
 from zlib import crc32
@@ -220,7 +220,7 @@ class NetworkGraph:
         self._leave(channel.node_id_2)
         return True
 
-    def stale(self, now_s: int, own_id: bytes) -> list[int]:
+    def stale(self, now_s: int, own_id: bytes, among: Iterable[int] | None = None) -> list[int]:
         """The channels to prune: those whose older channel_update is more than two weeks old.
 
         BOLT 7, pruning: a direction that never had an update does not count. A channel without any update
@@ -229,7 +229,7 @@ class NetworkGraph:
         """
         oldest = (now_s - STALE_AFTER_S).to_bytes(4, "big")
         found = []
-        for channel in self.channels.values():
+        for channel in filter(None, map(self.channels.get, self.channels if among is None else among)):
             times = channel.timestamps
             is_old = bytes(4) < times[:4] < oldest or bytes(4) < times[4:] < oldest
             if is_old and own_id not in (channel.node_id(0), channel.node_id(1)):

@@ -97,6 +97,8 @@ class NodeInfo(TypedDict):
     store: StoreStatus
     peers: int
     channels: int
+    channels_usable: int
+    channels_by_phase: dict[str, int]
 
 
 class BlockInfo(TypedDict):

@@ -7,7 +7,7 @@ from node.runtime import logs
 from node.runtime.diagnosis.alarm import AlarmLog
 
 FIRST_S = 5.0  # after the start, for frontends to connect
-INTERVAL_S = 30.0  # most checks walk every channel; a change among the causes does not wait for it
+INTERVAL_S = 30.0  # a change among the causes does not wait for it
 
 log = logs.get("alarms")
 

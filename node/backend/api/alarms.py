@@ -20,6 +20,7 @@ from node.backend.chain.chain_start import (
     UPGRADE_BITCOIND,
     ZMQ_REMEDY,
 )
+from node.backend.channels.summary import Trait
 from node.backend.node import Node
 from node.channel.model import ENDED, SAT, ChannelLifecycle
 from node.payment.lsps.order import ChannelOrderState
@@ -151,7 +152,7 @@ class ZeroConfBalanceAtRisk(Alarm, subject=Subject.CHANNELS):
 
 
 def _zero_conf(node: Node) -> Iterator[Alarm]:
-    channels = (record.channel for record in node.channels.by_id.values())
+    channels = (record.channel for record in node.channels.summary[Trait.UNCONFIRMED])
     late = [ch for ch in channels if ch.unconfirmed_blocks >= LATE_BLOCKS and ch.is_zero_conf]
     if ours := [ch for ch in late if ch.is_opener]:
         yield ZeroConfFundingLate(
@@ -236,7 +237,8 @@ class ChannelBackupPaused(Alarm, subject=Subject.BACKUPS):
 
 
 def _stale(node: Node) -> Iterator[Alarm]:
-    channels = [record.channel for record in node.channels.by_id.values()]
+    summary = node.channels.summary
+    channels = [record.channel for record in {*summary[Trait.STALE], *summary[ChannelLifecycle.DATA_LOSS]}]
     if any(ch.phase is ChannelLifecycle.DATA_LOSS or (ch.phase in ENDED and ch.is_stale) for ch in channels):
         yield DataLoss(
             "data loss: a peer has proved that the database is stale",
@@ -303,7 +305,7 @@ def _chain(node: Node) -> Iterator[Alarm]:
     if not node.chain.health.sees_mempool:
         yield MempoolNotPublished(NO_ZMQ_WARNING, ZMQ_REMEDY)
     if problem := node.chain.health.zero_fee_problem:
-        count = sum(record.channel.type.zero_fee for record in node.channels.by_id.values())
+        count = len(node.channels.summary[Trait.ZERO_FEE])
         text = f"{problem}: no zero-fee channel is opened, and the {count} that exist cannot be force-closed"
         yield ZeroFeeUnsupported(text, UPGRADE_BITCOIND, urgent=count > 0)
     wanted_sat = reserve.wanted_sat()

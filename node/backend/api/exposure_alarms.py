@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 
+from node.backend.channels.summary import Trait
 from node.backend.node import Node
 from node.channel.model import UPDATING
 from node.runtime.diagnosis.alarm import Alarm, Subject
@@ -39,5 +40,5 @@ def _is_at_risk(node: Node) -> bool:
     reserve = node.chain.reserve
     is_short = reserve.wallet_sat is not None and reserve.wallet_sat < reserve.wanted_sat()
     is_any = node.config.network != "regtest" or is_short
-    channels = (record.channel for record in node.channels.by_id.values())
-    return any(ch.phase in UPDATING and (is_any or not ch.form.needs_fee_input) for ch in channels)
+    records = node.channels.by_id.values() if is_any else node.channels.summary[Trait.NO_ANCHORS]
+    return any(record.channel.phase in UPDATING for record in records)

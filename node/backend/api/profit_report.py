@@ -15,6 +15,7 @@ from node.backend.node import Node
 from node.backend.peers.uptime import ChannelSpan
 from node.backend.store.tables import BalanceSampleRow
 from node.channel.model import Channel
+from node.runtime.batched_iteration import sort_in_batches
 from node.schema.profit import ChannelProfit, ProfitReport
 
 
@@ -100,8 +101,8 @@ class ProfitReportBuilder:
         before = observations.balances_before.get(key_index)
         return capital.average_sat(before, last, observations.hours.within(recorded.span))
 
-    def report(self, until_s: float | None, ledger_error: str | None) -> ProfitReport:
-        total = self._tally.total()
+    async def report(self, until_s: float | None, ledger_error: str | None) -> ProfitReport:
+        total = await self._tally.total()
         first_s = self._node.uptime.clock.first_time_s or self._node.runtime.now()
         has_yield = self._is_capital_complete and self._longest_s >= MIN_YIELD_S
         return {
@@ -109,7 +110,7 @@ class ProfitReportBuilder:
             "until_s": until_s,
             "recorded_since_s": first_s if self._has_unrecorded_channel and self._since_s < first_s else None,
             "ledger_error": ledger_error,
-            "channels": sorted(self._channels, key=_rank),
+            "channels": await sort_in_batches(self._channels, _rank),
             "unattributed": self._tally.figures(UNATTRIBUTED),
             "total": {
                 **total,

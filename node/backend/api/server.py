@@ -24,6 +24,7 @@ from node.backend.api.wait_alarms import start_alarm
 from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, Refused
 from node.inputs.amounts import parse_field, parse_signed_sat
 from node.runtime import logs
+from node.runtime.batched_iteration import GIVE_WAY
 from node.runtime.http.body import read_body
 from node.runtime.release import release
 from node.schema import openapi
@@ -119,6 +120,7 @@ class ApiServer:
             self._access[Rights.ALLOWANCE] = Access(ALLOWANCE_CALLS, limited.commands)
         self.starting: Callable[[], str] | None = None  # until the backend has started: what it waits for
         self.outage: Outage = lambda: None
+        self.give_way: Callable[[], Awaitable[None]] | None = None
         self._large_result = asyncio.Lock()
 
     @property
@@ -135,11 +137,15 @@ class ApiServer:
         self, rights: Rights, name: str, body: Callable[[], Awaitable[bytes]], origin: str = ""
     ) -> Response:
         """To a caller whose password was checked, here or by a standby."""
-        token = ORIGIN.set(origin or UNKNOWN)
+        token, priority = (
+            ORIGIN.set(origin or UNKNOWN),
+            GIVE_WAY.set(self.give_way if name in READS else None),
+        )
         try:
             return await self._dispatch(rights, name, body)
         finally:
             ORIGIN.reset(token)
+            GIVE_WAY.reset(priority)
 
     async def _dispatch(self, rights: Rights, name: str, body: Callable[[], Awaitable[bytes]]) -> Response:
         if name == OPENAPI:

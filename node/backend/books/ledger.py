@@ -12,6 +12,7 @@ from node.accounting.closes import OUTPUTS, LimboOutput, Outpoint, close
 from node.accounting.entries import LedgerEntryKind, OnChainEntry, distinct
 from node.backend.books.splices import SpliceRecord, splice_record
 from node.bitcoin.scripts import anchor
+from node.bitcoin.transaction import TxIn
 from node.bitcoin.wallet_transaction import WalletTransaction
 from node.channel.fundings import current
 from node.channel.model import OPENING, SAT, Channel, ChannelLifecycle
@@ -19,21 +20,40 @@ from node.channel.onchain.claims import ClaimableOutput, spendable_balance
 
 
 class OnChainLedger:
-    """Builds the entries. Add every channel first, and then every transaction of the wallet."""
+    """Builds the entries. `index` the wallet's transactions, add every channel, and then add those transactions."""
 
-    def __init__(self, wallet: Sequence[WalletTransaction]) -> None:
+    def __init__(self) -> None:
         self.entries: list[OnChainEntry] = []
         self.channels_msat = 0  # ours in open channels and in limbo, after all entries
-        self._txids = {each.tx.txid: each for each in wallet}
+        self._txids: dict[bytes, WalletTransaction] = {}
         self._shared = set[bytes]()  # txids of splices and dual-funded opens
-        self._spenders = {spent.outpoint: each for each in wallet for spent in each.tx.inputs}
-        self._coins = {(each.tx.txid, n): each.tx.outputs[n].sat for each in wallet for n in each.ours}
+        self._spenders: dict[Outpoint, WalletTransaction] = {}
         self._fundings: dict[Outpoint, Channel] = {}
         self._limbo: dict[Outpoint, LimboOutput] = {}
         self._anchors: dict[bytes, Channel] = {}  # by witness script
         self._zero_fee: dict[
             bytes, Channel
         ] = {}  # by the txids of their commitments, whose anchors have no key
+
+    def index(self, known: WalletTransaction) -> None:
+        self._txids[known.tx.txid] = known
+        for each in known.tx.inputs:
+            self._spenders[each.outpoint] = known
+
+    def _own_sat(self, spent: TxIn) -> int | None:
+        parent = self._txids.get(spent.txid)
+        return parent.tx.outputs[spent.vout].sat if parent is not None and spent.vout in parent.ours else None
+
+    def time_s(self, txid: bytes) -> int | None:
+        """When the wallet first saw it."""
+        return known.time_s if (known := self._txids.get(txid)) else None
+
+    def may_concern_channel(self, known: WalletTransaction) -> bool:
+        """False for a withdrawal or a transfer."""
+        tx = known.tx
+        return any(self._own_sat(each) is None or each.outpoint in self._limbo for each in tx.inputs) or any(
+            (tx.txid, index) in self._fundings for index in range(len(tx.outputs))
+        )
 
     def add_channel(
         self, ch: Channel, claims: Sequence[ClaimableOutput], splices: Sequence[SpliceRecord] = ()
@@ -151,7 +171,7 @@ class OnChainLedger:
         )
 
     def _wallet_msat(self, known: WalletTransaction) -> int:
-        return (known.sat - sum(self._coins.get(each.outpoint, 0) for each in known.tx.inputs)) * SAT
+        return (known.sat - sum(self._own_sat(each) or 0 for each in known.tx.inputs)) * SAT
 
     def add_transaction(self, known: WalletTransaction) -> None:
         if known.tx.txid in self._shared:
@@ -166,7 +186,7 @@ class OnChainLedger:
         swept = {n: self._limbo[i.outpoint] for n, i in enumerate(tx.inputs) if i.outpoint in self._limbo}
         if swept:
             return [self._sweep(known, swept, wallet_msat)]
-        foreign = [each for each in tx.inputs if each.outpoint not in self._coins]
+        foreign = [each for each in tx.inputs if self._own_sat(each) is None]
         witnessed = (each.witness[-1] for each in foreign if each.witness)
         keyed = [self._anchors[each] for each in witnessed if each in self._anchors]
         shared = [self._zero_fee[each.txid] for each in foreign if each.txid in self._zero_fee]

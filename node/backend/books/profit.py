@@ -9,6 +9,7 @@ from node.backend.store.rebalances import channel_key
 from node.backend.store.report_queries import ForwardSums, RebalanceSums
 from node.backend.store.tables import ShortChannelIdRow
 from node.channel.model import SAT, Channel
+from node.runtime.batched_iteration import CHUNK_SIZE, one_by_one
 from node.schema.accounting import LedgerEntry
 from node.schema.profit import ProfitFigures
 
@@ -28,36 +29,45 @@ ON_CHAIN = tuple(dict.fromkeys(FEE_FIELDS.values()))
 class ProfitTally:
     """The figures of one period by channel id, under the names of `ProfitFigures`. Mutable."""
 
-    def __init__(self, channels: Sequence[Channel], former_ids: Iterable[ShortChannelIdRow]) -> None:
+    def __init__(self) -> None:
         self.counts: defaultdict[bytes, Counter[str]] = defaultdict(Counter)
         self.has_ledger = False
         self.opened_s: dict[bytes, int] = {}
         self.closed_s: dict[bytes, int] = {}
-        known = {channel.channel_id for channel in channels}
-        # later entries win: a peer chooses its aliases, and may choose one of our ids
-        named = [(ch.ready.remote_alias, ch.channel_id) for ch in channels]
-        named += [(row.short_channel_id, row.channel_id) for row in former_ids if row.channel_id in known]
-        named += [(short_id, ch.channel_id) for ch in channels for short_id in ch.short_channel_ids]
-        self._channel_ids: dict[bytes, bytes] = {channel_key(n): of for n, of in named if n}
-        self._channel_ids |= {channel_id: channel_id for channel_id in known}
+        self._channel_ids: dict[bytes, bytes] = {}
 
-    def add_forwards(self, rows: Iterable[ForwardSums]) -> None:
-        for row in rows:
+    async def add_channels(
+        self, channels: Sequence[Channel], former_ids: Iterable[ShortChannelIdRow]
+    ) -> None:
+        """Call it first. Later names win: a peer chooses its aliases, and may choose one of our ids."""
+        names = self._channel_ids
+        async for ch in one_by_one(channels):
+            names[ch.channel_id] = ch.channel_id
+            if ch.ready.remote_alias:
+                names[channel_key(ch.ready.remote_alias)] = ch.channel_id
+        async for row in one_by_one(former_ids):
+            if row.short_channel_id and row.channel_id in names:
+                names[channel_key(row.short_channel_id)] = row.channel_id
+        async for ch in one_by_one(channels, CHUNK_SIZE):
+            names |= {channel_key(short_id): ch.channel_id for short_id in ch.short_channel_ids if short_id}
+
+    async def add_forwards(self, rows: Iterable[ForwardSums]) -> None:
+        async for row in one_by_one(rows, CHUNK_SIZE):
             figures = row._asdict()
             self._of(channel_key(figures.pop("short_channel_id"))).update(figures)
 
-    def add_rebalances(self, rows: Iterable[RebalanceSums]) -> None:
-        for row in rows:
+    async def add_rebalances(self, rows: Iterable[RebalanceSums]) -> None:
+        async for row in one_by_one(rows, CHUNK_SIZE):
             self._of(row.channel).update(rebalanced_msat=row.amount_msat, rebalance_fee_msat=row.fee_msat)
 
-    def add_ledger(self, entries: Sequence[LedgerEntry], since_s: float, until_s: float) -> None:
+    async def add_ledger(self, entries: Sequence[LedgerEntry], since_s: float, until_s: float) -> None:
         """A transaction's fee is shared equally by its channels. The ledger has a batch open's in its first entry."""
         self.has_ledger = True
         batches = defaultdict[str, list[str]](list)
-        for entry in entries:
+        async for entry in one_by_one(entries):
             if entry["what"] == "open" and entry["wallet_msat"]:
                 batches[entry["txid"]] += entry["channel_ids"]
-        for entry in entries:
+        async for entry in one_by_one(entries, CHUNK_SIZE):
             what, names = entry["what"], entry["channel_ids"]
             if what in ("open", "close"):
                 times_s = self.opened_s if what == "open" else self.closed_s
@@ -80,9 +90,9 @@ class ProfitTally:
     def figures(self, channel_id: bytes) -> ProfitFigures:
         return self._figures(self.counts.get(channel_id, {}))
 
-    def total(self) -> ProfitFigures:
+    async def total(self) -> ProfitFigures:
         total = Counter[str]()
-        for counts in self.counts.values():
+        async for counts in one_by_one(self.counts.values(), CHUNK_SIZE):
             total.update(counts)
         return self._figures(total)
 

@@ -14,6 +14,7 @@ from node.backend.books.totals import DailyTotals
 from node.backend.store.bulk import Statement
 from node.backend.store.journal import Journal
 from node.backend.store.report_queries import (
+    DELETE_LATER_SUMS,
     FORWARD_SUMS,
     FORWARD_TIMES,
     NEWEST_SEGMENT,
@@ -24,9 +25,10 @@ from node.backend.store.report_queries import (
 )
 from node.backend.store.store import Store, StoreUnavailable
 from node.backend.store.tables import FORWARD_SEGMENTS, LAST, SEGMENT_SUMS, RowReader, SegmentRow, only
+from node.runtime.batched_iteration import CHUNK_SIZE, in_batches
 from node.runtime.runtime import Runtime
 
-# Commits wait for each query, so these keep one within some 20 ms.
+# Other reports wait for each query, so these keep one within some 20 ms.
 SEGMENT_FORWARDS = 10_000  # settled or failed, whichever are more
 SEGMENTS_AT_ONCE = 20
 
@@ -45,15 +47,16 @@ def segment_end(after: int, store: RowReader) -> int | None:
 
 
 def next_segment(after: int, store: RowReader) -> tuple[int, list[Statement]] | None:
-    """Its last number and its rows; None if it is not full."""
+    """Its last number and its rows, which may take several transactions; None if it is not full."""
     if (last := segment_end(after, store)) is None:
         return None
     ranges = [row for query in FORWARD_TIMES for row in query.read(store, after, last)]
     times_us = [time_us for row in ranges for time_us in row if time_us is not None]
     sums = _add_rows({}, _scan(after, last, Period(), store))
     return last, [
-        (FORWARD_SEGMENTS.put, SegmentRow(last, after, min(times_us), max(times_us))),
+        (DELETE_LATER_SUMS, (after,)),  # of a segment that a crash cut short
         *((SEGMENT_SUMS.put, (last, *row)) for row in sums.values()),
+        (FORWARD_SEGMENTS.put, SegmentRow(last, after, min(times_us), max(times_us))),
     ]
 
 
@@ -93,20 +96,28 @@ class ForwardSegments:
     async def _catch_up(self) -> None:
         with suppress(StoreUnavailable):  # the next tick tries again
             while segment := await self._journal.read(partial(next_segment, self._last_number)):
-                self._last_number, statements = segment
-                for sql, row in statements:
-                    self._journal.write(sql, *row)
+                last, statements = segment
+                async for batch in in_batches(statements, CHUNK_SIZE):
+                    for sql, row in batch:
+                        self._journal.write(sql, *row)
+                    await self._journal.stored()
+                self._last_number = last
             self._wait_for_more()
 
     async def sums(self, period: Period) -> dict[int, ForwardSums]:
         """By short channel id. Raises what `Store.rows` raises."""
         after, sums = self._last_number, dict[int, ForwardSums]()
+
+        async def add(query: Callable[[RowReader], list[ForwardSums]]) -> None:
+            async for rows in in_batches(await self._journal.read(query), CHUNK_SIZE):
+                _add_rows(sums, rows)
+
         segments = await self._journal.read(lambda store: SEGMENTS_OF_PERIOD.read(store, after, *period))
         for query in _queries(segments, period):
-            _add_rows(sums, await self._journal.read(query))
+            await add(query)
         while after < LAST:  # one round, unless the segments of an older database are still being written
             last = await self._journal.read(partial(segment_end, after)) or LAST
-            _add_rows(sums, await self._journal.read(partial(_scan, after, last, period)))
+            await add(partial(_scan, after, last, period))
             after = last
         return sums
 

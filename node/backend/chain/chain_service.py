@@ -49,6 +49,7 @@ from node.backend.chain.watch.rescan import UnreadableBlocks
 from node.backend.chain.watch.watches import Key, NewTip, OutpointSpent, OutpointUnspent, WatchNotification
 from node.backend.channels.batch import FundingRequests, FundingTxOptions
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.channels.summary import Trait
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META
@@ -321,8 +322,8 @@ class ChainService:
 
     async def _check_zero_fee(self) -> None:
         """Bitcoind may be replaced while we run, and zero-fee channels outlive the setting."""
-        health, records = self.health, self._channels.by_id.values()
-        if self._config.features.zero_fee_commitments or any(each.channel.type.zero_fee for each in records):
+        health = self.health
+        if self._config.features.zero_fee_commitments or self._channels.summary[Trait.ZERO_FEE]:
             health.zero_fee_problem = await zero_fee_problem(self._client, before=health.zero_fee_problem)
         else:
             health.zero_fee_problem = ""
@@ -415,13 +416,15 @@ class ChainService:
     async def _apply_height(self, height: int) -> None:
         """Apply the height to all channels but confirmed force closes, which the sweeper updates."""
         await asyncio.sleep(0)  # yield: a full block has just been scanned
-        records = [
-            record for record in self._channels.by_id.values() if not record.channel.is_force_close_confirmed
-        ]
-        if self._watcher.lag.unread:  # the blocks ahead may show that the database is stale
-            records = [record for record in records if not _may_close_unconfirmed(record.channel, height)]
-        async for part in in_batches(records, CHANNELS_PER_YIELD):
-            there = [each for each in part if self._channels.by_id.get(each.channel.channel_id) is each]
+        by_id, is_behind = self._channels.by_id, bool(self._watcher.lag.unread)
+        async for part in in_batches(by_id.values(), CHANNELS_PER_YIELD):
+            there = [
+                r
+                for r in part
+                if by_id.get(r.channel.channel_id) is r and not r.channel.is_force_close_confirmed
+            ]
+            if is_behind:  # the blocks ahead may show that the database is stale
+                there = [record for record in there if not _may_close_unconfirmed(record.channel, height)]
             self._channels.apply_all(there, ev.NewBlock(height, self.health.follows_outage))
 
     # fees

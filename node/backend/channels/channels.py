@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from node.backend.channels.closed_ids import ClosedChannelIds
 from node.backend.channels.outpoint_index import Outpoint, OutpointIndex
 from node.backend.channels.pacer import SigningPacer
+from node.backend.channels.summary import ChannelSummary
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
@@ -199,6 +200,7 @@ class ChannelRegistry:
         self.policy = policy
         self.by_id: dict[ChannelId, ChannelRecord] = {}
         self.by_peer: dict[NodeId, dict[ChannelId, ChannelRecord]] = {}
+        self.summary = ChannelSummary[ChannelRecord]()
         self.gone: dict[NodeId, None] = {}  # peers that have disconnected since the dialler last checked
         # force-closed, or with the funding output spent: few, and often needed
         self.closing: dict[ChannelId, ChannelRecord] = {}
@@ -353,6 +355,7 @@ class ChannelRegistry:
             # security: two channels never share an id or a funding output, so the step is discarded
             return self.apply(record, ev.AbandonOpening("this funding output is in use"))
         record.channel = after
+        self.summary.step(record, before, after)
         if self.on_revoked is not None and before.revocations.shachain is not after.revocations.shachain:
             self.on_revoked(record, before)
         # rare; unchanged fields are the same objects, so identity is enough
@@ -587,6 +590,7 @@ class ChannelRegistry:
     def _enter(self, record: ChannelRecord) -> None:
         channel_id = record.channel.channel_id
         self._sort(record)
+        self.summary.update(record, record.channel)
         self.by_id[channel_id] = record
         self.by_peer.setdefault(record.node_id, {})[channel_id] = record
 
@@ -608,6 +612,7 @@ class ChannelRegistry:
         self.moved[channel_id] = None
         self._outpoints.set(channel_id, ())
         self.closing.pop(channel_id, None)
+        self.summary.remove(record)
         self.by_id.pop(channel_id, None)
         self._to_sign.pop(record, None)
         self.quiescent.pop(record, None)

@@ -23,6 +23,7 @@ from node.channel.model import ENDED, SAT, Channel, decode
 from node.channel.onchain import revoked
 from node.errors import Refused
 from node.runtime import logs
+from node.runtime.batched_iteration import one_by_one
 from node.runtime.runtime import Runtime
 
 PAGE_ROWS = 500  # about a millisecond
@@ -47,7 +48,7 @@ class RevocationLogAudit:
 
     async def _check_all(self) -> None:
         is_complete = True
-        for record in list(self._channels.by_id.values()):
+        async for record in one_by_one(self._channels.by_id.values()):
             try:
                 await self._check(record)
             except Refused as error:

@@ -8,10 +8,11 @@ from msgspec.structs import replace
 from node.backend.channels import inbound_channels
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.channels.inbound_channels import InboundChannel
+from node.backend.channels.summary import Trait
 from node.backend.graph.graph_service import GraphService
 from node.backend.graph.onion_addresses import OnionAddresses
 from node.backend.graph.onion_file import onion_address
-from node.backend.graph.policy_store import RoutingPolicyStore, Scope, amounts_msat
+from node.backend.graph.policy_store import MAINTENANCE, RoutingPolicyStore, Scope, amounts_msat
 from node.backend.link.session import Session
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -30,7 +31,7 @@ from node.gossip.validation import GossipVerdict, admit
 from node.payment.invoice_fields import Bolt11RouteHintHop
 from node.payment.relay import OutgoingChannel
 from node.payment.routing_policy import NO_FEES, PolicyOverride, RoutingFees
-from node.runtime.batched_iteration import in_batches
+from node.runtime.batched_iteration import in_batches, one_by_one
 from node.runtime.runtime import Runtime
 from node.wire.addresses import encode_address
 from node.wire.bolt7 import ChannelUpdate, InboundFees, NodeAnnouncement, OwnChannelUpdate
@@ -48,6 +49,7 @@ MAX_HINTS = 3  # of an invoice, unless its amount needs more channels
 CHANNELS_PER_YIELD = (
     200  # that are looked at: when all peers went away at once, each needs a signature, 0.1 ms
 )
+POLICIES_PER_COMMIT = 25  # each is signed and stored
 
 MESSAGE_FLAGS = 1  # BOLT 7: htlc_maximum_msat is there
 
@@ -93,6 +95,8 @@ class Announcer:
         self._peer_policies: dict[ChannelId, PeerRoutingPolicy] = {}  # the peer's, by channel id
         self._early_updates: dict[ChannelId, bytes] = {}  # the peer's, until the channel is in the graph
         self._by_scid: dict[int, ChannelRecord] = {}
+        self._indexed: dict[ChannelRecord, tuple[int, ...]] = {}  # its keys there
+        self.shortlist = inbound_channels.InboundShortlist(channels, self.inbound)
         self._onions = OnionAddresses(runtime, journal, config.tor)
         self._node = b""  # our latest node_announcement
         self._repeat_node_s = 0.0
@@ -115,6 +119,9 @@ class Announcer:
         if channel.is_recovered:
             return
         self.own_policies.renew(record)
+        self._indexed[record] = tuple(
+            {*self._indexed.get(record, ()), *channel.short_channel_ids, channel.alias}
+        )
         self._by_scid[channel.alias] = record  # bolt2.channel_ready.alias_known
         # BOLT 2, option_scid_alias: the real id must not be known to forward over
         # bolt2.channel_ready.alias_only
@@ -136,7 +143,10 @@ class Announcer:
             self._send_private_update(record, session)
 
     def forget(self, record: ChannelRecord) -> None:
-        for short_channel_id in [scid for scid, known in self._by_scid.items() if known is record]:
+        self.shortlist.forget(record)
+        for short_channel_id in [
+            scid for scid in self._indexed.pop(record, ()) if self._by_scid.get(scid) is record
+        ]:
             del self._by_scid[short_channel_id]
             self._named.pop(short_channel_id, None)
         self._updates.pop(record.channel.channel_id, None)
@@ -200,11 +210,11 @@ class Announcer:
 
     def route_hints(self, amount_msat: int | None = None) -> tuple[tuple[Bolt11RouteHintHop, ...], ...]:
         """How to reach us while no announced channel is usable. A public one is announced after six blocks."""
-        records = [r for r in self._channels.by_id.values() if not self._is_gone(r)]
-        announced = [r for r in records if r.channel.announcement.remote_signatures is not None]
-        if announced and inbound_channels.is_reached_only_privately(self._keeper.graph, self._channels):
-            records = [r for r in records if r.node_id in self._keeper.graph.nodes]  # no private customers
-        elif announced:
+        graph, announced = self._keeper.graph, self._channels.summary[Trait.ANNOUNCED]
+        records, is_announced = self.shortlist.records(), not all(map(self._is_gone, announced))
+        if is_announced and inbound_channels.is_reached_only_privately(graph, self._channels, records):
+            records = [r for r in records if r.node_id in graph.nodes]  # no private customers
+        elif is_announced:
             if any(record.channel.is_usable for record in announced):
                 return ()
             # payers find the announced ones, and a restart must not reveal all the others
@@ -299,6 +309,7 @@ class Announcer:
         if known is None or replace(known, updated_s=peer_policy.updated_s) != peer_policy:
             self._peer_policies[channel_id] = peer_policy  # bolt7.channel_update.own
             self._journal.write(PEER_POLICIES.put, *PeerPolicyRow(channel_id, msgpack.encode(peer_policy)))
+            self.shortlist.consider(record)
 
     def learn_public_update(self, record: ChannelRecord, raw: bytes) -> None:
         """Add a peer's channel_update that came before the frontend knew the channel. It is not sent twice."""
@@ -334,6 +345,7 @@ class Announcer:
 
     def ready(self, record: ChannelRecord, session: Session | None) -> None:
         """Send the peer our policy, so that the channel can be used before or without an announcement."""
+        self.shortlist.consider(record)
         self.index(record)
         if session is not None:
             self._send_private_update(record, session)
@@ -365,26 +377,46 @@ class Announcer:
         if short_channel_id is not None and channel.announcement.remote_signatures is None:
             session.post(self._journal, self._sign_update(record, short_channel_id, private=True))
 
-    def set_policy(self, scope: Scope, setting: PolicyOverride) -> list[ChannelRecord]:
-        """Set an override, and return the channels whose policy changed. Call `renewed` for each."""
+    async def set_policy(self, scope: Scope, setting: PolicyOverride) -> list[ChannelRecord]:
+        """Set an override and announce it. Returns the channels whose policy changed."""
         self.own_policies.set(scope, setting)
-        return self._renew_policies()
+        if scope is None or scope == MAINTENANCE:
+            return await self._renew_policies(self._indexed)
+        record = self._channels.by_id.get(ChannelId(scope))
+        return await self._renew_policies([record] if record else self._channels.of_peer(NodeId(scope)))
 
     def configure(self, config: BackendConfig, session_of: Callable[[NodeId], Session | None]) -> None:
         """Announce changed fees, alias, color and addresses. Channel peers get them before the next flush."""
-        self._config, before = config, self._node
+        has_new_fees, self._config, before = config.fees != self._config.fees, config, self._node
         self.own_policies.configure(config.fees)
-        for record in self._renew_policies():
-            self.renewed(record, session_of(record.node_id))
         self._announce_node()
-        if self._node != before:
-            announcement = decode_as(NodeAnnouncement, self._node)
-            for session in filter(None, map(session_of, self._channels.by_peer)):
-                session.post(self._journal, announcement)
+        is_node_new = self._node != before
 
-    def _renew_policies(self) -> list[ChannelRecord]:
-        changed = [r for r in dict.fromkeys(self._by_scid.values()) if self.own_policies.renew(r)]
-        return [record for record in changed if record.channel.phase not in ENDED]
+        async def announce() -> None:
+            await self._renew_policies(self._indexed if has_new_fees else ())
+            async for peer in one_by_one(self._channels.by_peer if is_node_new else (), POLICIES_PER_COMMIT):
+                if (session := session_of(peer)) is not None:
+                    session.post(self._journal, decode_as(NodeAnnouncement, self._node))
+
+        if has_new_fees or is_node_new:
+            self._runtime.spawn(announce(), "announce settings")
+
+    async def _renew_policies(self, records: Iterable[ChannelRecord]) -> list[ChannelRecord]:
+        """If the backend stops halfway, its next start renews the rest."""
+        changed, is_first = [], True
+        async for batch in in_batches(records, POLICIES_PER_COMMIT):
+            if not is_first:
+                await self._journal.stored()
+            is_first = False
+            for record in batch:
+                if (
+                    record in self._indexed
+                    and self.own_policies.renew(record)
+                    and record.channel.phase not in ENDED
+                ):
+                    self.renewed(record, self._channels.delivery.session_of(record.node_id))
+                    changed.append(record)
+        return changed
 
     def renewed(self, record: ChannelRecord, session: Session | None) -> None:
         """Send a channel_update for a channel whose policy has just changed."""
@@ -406,6 +438,7 @@ class Announcer:
         async for part in in_batches(self._updates, CHANNELS_PER_YIELD):
             self._renew(part, now_s)
         self._renew_node(now_s)
+        await self.shortlist.on_tick()
 
     def _renew_node(self, now_s: float) -> None:
         if self._onions.is_due:

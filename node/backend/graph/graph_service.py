@@ -35,6 +35,7 @@ from node.link import frames
 from node.link.graph_records import encode_delta
 from node.link.messages import GossipVerdicts, GraphDiffers, GraphSynced
 from node.runtime import logs
+from node.runtime.batched_iteration import CHUNK_SIZE, in_batches
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
@@ -88,6 +89,7 @@ class GraphService:
         *followers: GraphListener,
     ) -> None:
         self._node_id = node_id
+        self._prune_s: int | None = None  # the time by which stale channels are being pruned
         self._runtime = runtime
         self._journal = journal
         self.graph = graph
@@ -286,9 +288,20 @@ class GraphService:
         now_s = int(self._runtime.now())
         if now_s - block_s > MAX_CLOCK_SKEW_S:
             log.warning("clock_doubted", ahead_of_the_chain_s=now_s - block_s)
-        stale = self.graph.stale(min(now_s, block_s, self.sync_record.synced_until_s or now_s), self._node_id)
-        for short_channel_id in (*stale, *self.graph.buried(height)):
+        for short_channel_id in tuple(self.graph.buried(height)):
             self.change(ChannelRemoved(short_channel_id))
+        if self._prune_s is None:
+            self._runtime.spawn(self._prune_stale(), "graph pruning")
+        self._prune_s = min(now_s, block_s, self.sync_record.synced_until_s or now_s)
+
+    async def _prune_stale(self) -> None:
+        """Blocks that come during a round share the next one."""
+        while (now_s := self._prune_s) is not None:
+            async for some in in_batches(self.graph.channels, CHUNK_SIZE):
+                for short_channel_id in self.graph.stale(now_s, self._node_id, some):
+                    self.change(ChannelRemoved(short_channel_id))
+            if self._prune_s == now_s:
+                self._prune_s = None
 
     def _store(self, delta: Delta) -> None:
         match delta:

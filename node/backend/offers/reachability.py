@@ -1,15 +1,18 @@
 """Checks whether a published offer or refund is still reachable, since its paths are fixed."""
 
-from collections import Counter
+from collections.abc import Iterator
 from functools import cached_property
+from itertools import chain
 from typing import NamedTuple
 
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.channels.summary import Trait
 from node.backend.offers.offer_table import OfferRequirements
 from node.backend.peers.message_paths import OnionMessagePaths
 from node.channel.limits import receivable_msat, spendable_msat
 from node.channel.model import SAT, ChannelLifecycle
 from node.gossip.graph import NetworkGraph
+from node.wire.ids import NodeId
 
 REPLACE = "publish a new one, and disable this one"
 
@@ -38,7 +41,14 @@ class OfferReachability:
             return self._of_paths[nodes]
         if not receives:
             return self._outbound_problem(needs.outbound_msat)
-        inbound_msat = sum(self._inbound_msat[each] for each in {None, *nodes})
+        # an invoice names a private peer only if its offer does
+        named = (record for peer in set(nodes) for record in self._channels.of_peer(NodeId(peer)))
+        private_msat = sum(
+            receivable_msat(r.channel) for r in named if self._is_reachable(r) and not self._is_public(r)
+        )
+        inbound_msat = private_msat + self._public_inbound_msat.up_to(
+            max(1, needs.inbound_msat) - private_msat
+        )
         if max(1, needs.inbound_msat) <= inbound_msat:
             return None
         return OfferProblem(
@@ -47,10 +57,10 @@ class OfferReachability:
         )
 
     def _outbound_problem(self, amount_msat: int) -> OfferProblem | None:
-        if max(1, amount_msat) <= self._outbound_msat:
+        if max(1, amount_msat) <= (outbound_msat := self._outbound_msat.up_to(max(1, amount_msat))):
             return None
         return OfferProblem(
-            f"the channels with connected peers can send only {self._outbound_msat // SAT:,} sat",
+            f"the channels with connected peers can send only {outbound_msat // SAT:,} sat",
             "reconnect to your peers, or open a channel",
         )
 
@@ -80,28 +90,39 @@ class OfferReachability:
             )
         return None
 
-    @cached_property
-    def _reachable_channels(self) -> list[ChannelRecord]:
-        """The channels that are usable, or whose peer is expected back at once."""
-        return [
-            record
-            for record in self._channels.by_id.values()
-            if record.channel.is_usable
-            or (record.channel.phase is ChannelLifecycle.NORMAL and self._ways.is_present(record.node_id))
-        ]
+    def _is_reachable(self, record: ChannelRecord) -> bool:
+        """Whether it is usable, or its peer is expected back at once."""
+        channel = record.channel
+        return channel.is_usable or (
+            channel.phase is ChannelLifecycle.NORMAL and self._ways.is_present(record.node_id)
+        )
 
-    @cached_property
-    def _outbound_msat(self) -> int:
-        return sum(
-            spendable_msat(record.channel, self._channels.policy) for record in self._reachable_channels
+    def _is_public(self, record: ChannelRecord) -> bool:
+        return (
+            record.channel.announcement.remote_signatures is not None or record.node_id in self._graph.nodes
         )
 
     @cached_property
-    def _inbound_msat(self) -> Counter[bytes | None]:
-        """By private peer, which an invoice names only if its offer does. None: of all public peers."""
-        found = Counter[bytes | None]()
-        for record in self._reachable_channels:
-            channel, peer = record.channel, record.node_id
-            is_public = channel.announcement.remote_signatures is not None or peer in self._graph.nodes
-            found[None if is_public else peer] += receivable_msat(channel)
-        return found
+    def _outbound_msat(self) -> "_LazySum":
+        records = filter(self._is_reachable, list(self._channels.by_id.values()))
+        return _LazySum(spendable_msat(record.channel, self._channels.policy) for record in records)
+
+    @cached_property
+    def _public_inbound_msat(self) -> "_LazySum":
+        announced = dict.fromkeys(self._channels.summary[Trait.ANNOUNCED])
+        others = (r for r in list(self._channels.by_id.values()) if self._is_public(r) and r not in announced)
+        return _LazySum(
+            receivable_msat(r.channel) for r in filter(self._is_reachable, chain(announced, others))
+        )
+
+
+class _LazySum:
+    """Adds only as many terms as a comparison needs."""
+
+    def __init__(self, terms: Iterator[int]) -> None:
+        self._terms, self._total = terms, 0
+
+    def up_to(self, enough: int) -> int:
+        while self._total < enough and (term := next(self._terms, None)) is not None:
+            self._total += term
+        return self._total

@@ -1,11 +1,13 @@
 """Issues invoices with blinded payment paths, storing nothing, and recognises the HTLCs that pay them."""
 
-from collections.abc import Container, Iterable
+from collections.abc import Collection, Container, Iterable
+from itertools import chain, islice
 from typing import Protocol
 
 from node.backend.channels import inbound_channels
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
-from node.backend.channels.inbound_channels import InboundChannel
+from node.backend.channels.inbound_channels import SHORTLISTED, InboundChannel, InboundShortlist
+from node.backend.channels.summary import Trait
 from node.channel.availability import Availability
 from node.channel.limits import receivable_msat
 from node.crypto.hashes import hkdf, sha256
@@ -30,6 +32,8 @@ BALANCE_BITS = 6  # leading bits of a balance that an invoice may depend on: ste
 
 
 class InboundPolicySource(Protocol):
+    shortlist: InboundShortlist
+
     def inbound(self, records: Iterable[ChannelRecord]) -> list[InboundChannel]: ...
     def amounts_in_msat(self, record: ChannelRecord) -> tuple[int, int]: ...
 
@@ -59,7 +63,7 @@ class BlindedInvoiceIssuer:
         height: int,
         *,
         hidden: bool,
-        named: Container[bytes] | None = None,
+        named: Collection[bytes] | None = None,
     ) -> BlindedInvoiceFields:
         """Issue an invoice. `named` are the peers that the offer reveals. Raises Refused."""
         if not 0 < amount_msat <= MAX_MSAT:
@@ -69,7 +73,10 @@ class BlindedInvoiceIssuer:
                 f"origin: {len(origin)} bytes do not fit into a path; use at most {MAX_ORIGIN_BYTES}"
             )
         channels = self._channels
-        records = [r for r in channels.by_id.values() if channels.availability(r) is not Availability.GONE]
+        announced = channels.summary[Trait.ANNOUNCED]
+        of_offer = (record for peer in sorted(named or ()) for record in channels.of_peer(NodeId(peer)))
+        more = (r for r in chain(of_offer, announced) if channels.availability(r) is not Availability.GONE)
+        records = list(dict.fromkeys((*self._policies.shortlist.records(), *islice(more, SHORTLISTED))))
         # absences before the start are not stored: without a sign of any peer, we may be cut off for good
         if not records or not channels.has_been_usable:
             raise Refused(
@@ -87,7 +94,7 @@ class BlindedInvoiceIssuer:
 
     def _nameable(self, records: list[ChannelRecord], named: Container[bytes] | None) -> list[ChannelRecord]:
         """The channels whose peer a path may name: public ones, those in the offer, or a wallet's LSP."""
-        if named is None and not any(map(self._is_public, self._channels.by_id.values())):
+        if named is None and not any(map(self._is_public, chain(records, self._channels.by_id.values()))):
             return records
         return [each for each in records if self._is_public(each) or each.node_id in (named or ())]
 
@@ -115,7 +122,7 @@ class BlindedInvoiceIssuer:
             if sum(
                 _inbound_msat(record)[0] for record in public if record.channel.is_usable
             ) >= ticket.amount_msat and not inbound_channels.is_reached_only_privately(
-                self._graph, self._channels
+                self._graph, self._channels, self._policies.shortlist.records()
             ):
                 return paths
             records = [r for r in records if r.channel.announcement.remote_signatures is None]

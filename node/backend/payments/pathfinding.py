@@ -3,6 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from itertools import pairwise
+from operator import attrgetter
 
 import numpy as np
 from msgspec.structs import replace
@@ -107,7 +108,7 @@ class RouteFinder:
             return found
         if source is None:  # also those that lead nowhere
             local = yield from self._usable(self._allowed_test(request))
-        most_msat = sum(channel.spendable_msat for channel in local)
+        most_msat = _spendable_msat(local)
         if source is None and request.amount_msat > most_msat and self._is_offline(request.destination):
             return PAYEE_OFFLINE
         if not local:
@@ -218,7 +219,7 @@ class RouteFinder:
 
     def _offline_peers(self) -> Work[str]:
         records = yield from self._select(lambda record: _waits_for_peer(record.channel))
-        count = len({record.channel.remote_node_id for record in records})
+        count = len(set(map(attrgetter("channel.remote_node_id"), records)))
         return f"; {count} of our peers {'is' if count == 1 else 'are'} offline" if count else ""
 
     def refreshing(self) -> Work[None]:
@@ -231,7 +232,7 @@ class RouteFinder:
     def failure_code(self, request: send.FindRoutes) -> Work[ErrorCode]:
         """Why `search` found nothing."""
         local = yield from self._usable(lambda record: _is_named(record, request.first_channels))
-        most_msat = sum(each.spendable_msat for each in local)
+        most_msat = _spendable_msat(local)
         if request.amount_msat <= most_msat or self._is_offline(request.destination):
             return ErrorCode.NO_ROUTE
         return ErrorCode.INSUFFICIENT_BALANCE
@@ -370,6 +371,10 @@ class RouteFinder:
             fee_proportional_millionths=policy.fee_proportional_millionths,
             cltv_expiry_delta=policy.cltv_expiry_delta,
         )
+
+
+def _spendable_msat(channels: Iterable[routes.LocalChannel]) -> int:
+    return sum(map(attrgetter("spendable_msat"), channels))
 
 
 def _is_named(record: ChannelRecord, aliases: tuple[int, ...]) -> bool:

@@ -10,6 +10,7 @@ import msgspec
 
 from node.backend.books.books import Accounting
 from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.summary import Trait
 from node.backend.payments.payment_count import PaymentCountCache
 from node.backend.payments.searches import RouteSearchQueue
 from node.backend.relay.channel_htlcs import INTERNAL
@@ -510,7 +511,7 @@ class PaymentSender:
 
         Dropping an unsigned part leaves no trace in its channel, but a retry does in another.
         """
-        return payment.is_restored and any(r.channel.is_stale for r in self._channels.by_id.values())
+        return payment.is_restored and any(r.channel.is_stale for r in self._channels.summary[Trait.STALE])
 
     def _take(self, key: HtlcKey) -> tuple[PaymentRecord, int] | None:
         found = self._parts.pop(key, None)

@@ -5,7 +5,8 @@ from collections.abc import Awaitable, Callable
 from itertools import islice
 
 from node.backend.channels.channels import ChannelRegistry
-from node.backend.channels.inbound_channels import is_reached_only_privately
+from node.backend.channels.inbound_channels import InboundShortlist, is_reached_only_privately
+from node.backend.channels.summary import Trait
 from node.backend.link.session import Session
 from node.backend.peers.dialler import Dialler
 from node.backend.peers.switchboard import Switchboard
@@ -45,6 +46,7 @@ class OnionMessagePaths:
         dialler: Dialler,
         handshakes: HandshakeWorker,
         channel_of: Callable[[int], ChannelId | None],
+        shortlist: InboundShortlist,
         *,
         dials_private_addresses: bool,
     ) -> None:
@@ -53,6 +55,7 @@ class OnionMessagePaths:
         self._graph = graph
         self._topology = topology
         self._channels = channels
+        self._shortlist = shortlist
         self._switchboard = switchboard
         self._dialler = dialler
         self._handshakes = handshakes
@@ -91,11 +94,13 @@ class OnionMessagePaths:
     def is_public(self) -> bool:
         """Whether others find us. The graph keeps a node for some blocks after its last channel has closed."""
         is_announced = self._node_id in self._graph.nodes and self.will_be_public
-        return is_announced and not is_reached_only_privately(self._graph, self._channels)
+        return is_announced and not is_reached_only_privately(
+            self._graph, self._channels, self._shortlist.records()
+        )
 
     @property
     def will_be_public(self) -> bool:
-        return any(r.channel.announce and r.channel.phase in STEADY for r in self._channels.by_id.values())
+        return any(r.channel.phase in STEADY for r in self._channels.summary[Trait.PUBLIC])
 
     def peer_behind(self, short_channel_id: int) -> NodeId | None:
         """The other end of our channel with this id or alias."""

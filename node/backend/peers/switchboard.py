@@ -69,6 +69,7 @@ class Switchboard:
         self._checkpoints = checkpoints
         self._features = features
         self._max_strangers = max_strangers
+        self.connected = set[NodeId]()  # the peers that have a session
         self.peers: dict[NodeId, TrackedPeer] = {}
         self.links: dict[str, FrontendLink] = {}
         self._dispatcher = PeerMessageDispatcher(runtime, journal, channels, checkpoints, self)
@@ -189,6 +190,7 @@ class Switchboard:
     def _up(self, peer: TrackedPeer, session: Session) -> list[ChannelRecord]:
         """Register the peer's new session, wake callers that wait for it, and return its channels."""
         peer.session = session
+        self.connected.add(peer.node_id)
         peer.address = session.address or peer.address
         peer.dials_us = session.incoming
         self.on_connected(peer.node_id)
@@ -207,6 +209,7 @@ class Switchboard:
         if peer is None or peer.session is not session:
             return
         peer.session = None
+        self.connected.discard(peer.node_id)
         log.info("peer_down", peer=session.node_id.hex(), session=session.name, cause=cause)
         is_our_fault = session.link.is_lost or session.link.draining or session.node_id in self._spares
         self._on_session_down(peer, session, is_our_fault=is_our_fault)
@@ -285,6 +288,7 @@ class Switchboard:
             self.ended(session, "link lost")
             return
         peer.session = None
+        self.connected.discard(peer.node_id)
         self._strangers.pop(peer.node_id, None)
         self._checkpoints.hold(session)
         self._hold(peer.node_id, HELD_TIMEOUT_S if session.link.silent else CLOSED_TIMEOUT_S)

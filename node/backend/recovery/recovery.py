@@ -114,7 +114,7 @@ class ChannelRecovery:
 
     def progress(self) -> list[RecoveryProgress]:
         """The progress of each lost channel's recovery."""
-        lost = [r for r in self._channels.by_id.values() if r.channel.phase is ChannelLifecycle.DATA_LOSS]
+        lost = self._channels.summary[ChannelLifecycle.DATA_LOSS]
         return [
             _progress(r, is_connected=self._channels.delivery.session_of(r.node_id) is not None) for r in lost
         ]

@@ -242,8 +242,8 @@ class HtlcSwitch:
 
     def _report_deadlines(self, unread: Collection[object]) -> None:
         """To the channels that still wait for channel_reestablish. They do not know when a forward expires upstream."""
-        for channel_id, record in list(self._channels.by_id.items()):
-            ch = record.channel
+        for record in list(self._channels.summary.with_htlcs):
+            ch, channel_id = record.channel, record.channel.channel_id
             if (ch.offered or ch.received) and ch.is_broadcast_unsafe and channel_id not in unread:
                 circuits = (self.circuits.get(HtlcKey(channel_id, True, htlc_id)) for htlc_id in ch.offered)
                 heights = [each.cltv_expiry_in for each in circuits if each and each.preimage is None]

@@ -6,6 +6,7 @@ busier the node is, the more steps share a sync, and commitments are signed at m
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Protocol, TypeVar
 
@@ -22,6 +23,7 @@ Thunk = Callable[[], None]
 
 READER_LANE = "reader"
 RETRY_S = 0.25
+MAX_GIVE_WAY_S = 0.005  # so a report also ends on a node that is never idle
 # Yield to the event loop after this many: a block may end a thousand channels at once, and payments go on
 # meanwhile.
 VALUES_PER_YIELD, OUTPUTS_PER_YIELD = 50, 50
@@ -214,6 +216,13 @@ class Journal:
     def is_settled(self) -> bool:
         """Whether everything decided so far is durable and out."""
         return self._idle.is_set()
+
+    async def give_way(self) -> None:
+        """For a long report, between two batches: the thread that commits needs the interpreter too."""
+        if not self.is_settled and self.waiting_s < MAX_GIVE_WAY_S:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(MAX_GIVE_WAY_S):
+                    await self.settled()
 
     async def settled(self) -> None:
         """Wait until everything decided so far is durable and out."""

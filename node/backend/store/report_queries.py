@@ -88,6 +88,7 @@ SUMS_OF_SEGMENTS = RowQuery(
     f"SELECT short_channel_id, {', '.join(map(_sum, ForwardSums._fields[1:]))} FROM segment_sums "
     "WHERE last_number > ? AND last_number <= ? GROUP BY short_channel_id",
 )
+DELETE_LATER_SUMS = "DELETE FROM segment_sums WHERE last_number > ?"
 REBALANCE_SUMS = RowQuery(
     RebalanceSums,
     f"SELECT channel, {_sum('amount_msat')}, {_sum('fee_msat')} FROM rebalances "

@@ -567,6 +567,7 @@ CLOSED_WITH_PEER = CHANNELS.query(
     "ORDER BY channel_id LIMIT ?) ORDER BY channel_id"
 )
 LABEL_OF_TXID = LABELS.query("WHERE txid = ?")
+LABELS_AFTER = LABELS.query("WHERE txid > ? ORDER BY txid LIMIT ?")
 TXIDS_AT_ONCE = 50
 META_OF_KEY = META.query("WHERE key = ?")
 LABELS_OF_TXIDS = LABELS.query(f"WHERE txid IN ({', '.join('?' * TXIDS_AT_ONCE)})")

@@ -3,6 +3,7 @@
 A reconnection is the only remedy that BOLT 2 has: both sides retransmit, and what was never signed is undone.
 """
 
+import asyncio
 from collections import Counter
 
 from msgspec import Struct
@@ -11,6 +12,7 @@ from node.backend.link.session import Session
 from node.backend.waits.current import WaitSources, current_waits
 from node.channel.model import ENDED, OPENING, PeerConnectivity
 from node.runtime import logs
+from node.runtime.batched_iteration import CHUNK_SIZE, one_by_one
 from node.waits.wait_table import MAX_BACKOFF, WaitKind, WaitLimit
 from node.waits.waiting import PendingWait
 from node.wire.ids import ChannelId, NodeId
@@ -65,27 +67,19 @@ class WaitMonitor:
         self._node = node
         self._timed: dict[Key, TimedWait] = {}
         self._updated_s = node.runtime.monotonic()
-
-    @property
-    def current(self) -> list[TimedWait]:
-        """As of the last `update`."""
-        return [each for each in self._timed.values() if each.is_current]
-
-    @property
-    def overdue(self) -> list[TimedWait]:
-        return [each for each in self._timed.values() if each.is_current and each.is_overdue]
-
-    @property
-    def overdue_counts(self) -> Counter[WaitKind]:
-        return Counter(each.waiting.wait for each in self.overdue)
+        self._updating = asyncio.Lock()
+        # as of the last `update`
+        self.current: list[TimedWait] = []
+        self.overdue: list[TimedWait] = []
+        self.overdue_counts = Counter[WaitKind]()
 
     async def on_tick(self) -> None:
         await self.update()
-        self._reconnect_late()
+        self._reconnect_late([each async for each in one_by_one(self.current) if each.needs_reconnection])
 
-    def _reconnect_late(self) -> None:
+    def _reconnect_late(self, waits: list[TimedWait]) -> None:
         late: dict[NodeId, TimedWait] = {}
-        for each in self.current:
+        for each in waits:
             if (
                 each.needs_reconnection
                 and each.waiting.peer is not None
@@ -112,13 +106,18 @@ class WaitMonitor:
 
     async def update(self) -> None:
         """Changes nothing but the ages."""
+        async with self._updating:
+            await self._update()
+
+    async def _update(self) -> None:
         found, node = await current_waits(self._node), self._node
         now_s, clock_s, height = node.runtime.monotonic(), node.runtime.now(), node.chain.height
         elapsed_s, self._updated_s = now_s - self._updated_s, now_s
-        before, self._timed = self._timed, {}
-        for waiting in found:
+        before, current = dict(self._timed), dict[Key, TimedWait]()
+        overdue, counts = list[TimedWait](), Counter[WaitKind]()
+        async for waiting in one_by_one(found, CHUNK_SIZE):
             key = waiting.wait, waiting.id, waiting.number
-            if key in self._timed:
+            if key in current:
                 continue
             session = None if waiting.peer is None else node.switchboard.session_of(waiting.peer)
             if (timed := before.pop(key, None)) is None:
@@ -133,11 +132,15 @@ class WaitMonitor:
                 log.warning(
                     "wait_overdue", wait=waiting.wait.label, id=waiting.id.hex(), status=waiting.status
                 )
-            self._timed[key] = timed
-        for key, timed in before.items():
-            if self._may_resume(timed.waiting):
-                timed.is_current, timed.session = False, None
-                self._timed[key] = timed
+            current[key] = self._timed[key] = timed
+            if timed.is_overdue:
+                overdue.append(timed)
+                counts[waiting.wait] += 1
+        self.current, self.overdue, self.overdue_counts = list(current.values()), overdue, counts
+        async for key, timed in one_by_one(before.items()):
+            timed.is_current, timed.session = False, None
+            if not self._may_resume(timed.waiting):
+                del self._timed[key]
 
     def _earlier_s(self, waiting: PendingWait) -> float:
         """A peer's absence is stored, so a restart does not make it look new."""

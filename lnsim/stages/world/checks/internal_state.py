@@ -8,10 +8,12 @@ from lnsim.scenario.rules import rules_of
 from lnsim.stages.world.checks.sizes import CONTAINERS, attributes_within, members, sizes
 from lnsim.stages.world.runtime import EPOCH_S
 from node.backend.backend import Backend
+from node.backend.channels.channels import ChannelRecord
+from node.backend.channels.summary import ChannelSummary, Group, Trait
 from node.backend.link.links import FrontendLink
 from node.backend.link.session import Session, SessionState
 from node.backend.store.tables import LAST, NOT_FORWARDED_IN_ORDER, PageRange
-from node.channel.model import ENDED
+from node.channel.model import ENDED, ChannelLifecycle
 from node.frontend.connection import PeerConnection
 from node.frontend.frontend import NUMBER_BITS, Frontend
 from node.gossip.graph import NetworkGraph
@@ -38,6 +40,21 @@ def discrepancies(name: str, backend: Backend, frontends: Frontends) -> Iterator
     for frontend_id, frontend in frontends.items():
         yield from _graphs(f"{name}: {frontend_id} and the backend", frontend.gossip.graph, backend.graph)
     yield from _sessions(name, backend, frontends)
+    yield from _outdated_summaries(name, backend)
+
+
+def _outdated_summaries(name: str, backend: Backend) -> Iterator[str]:
+    kept, fresh = backend.channels.summary, ChannelSummary[ChannelRecord]()
+    for record in backend.channels.by_id.values():
+        fresh.update(record, record.channel)
+    groups: tuple[Group, ...] = (*Trait, *ChannelLifecycle)
+    for group in groups:
+        if set(kept[group]) != set(fresh[group]):
+            yield f"{name}: the summary's {group} differs from the channels"
+    if (kept.with_htlcs, kept.by_short_id) != (fresh.with_htlcs, fresh.by_short_id):
+        yield f"{name}: the summary's HTLCs or short channel ids differ from the channels"
+    if backend.switchboard.connected != {p.node_id for p in backend.switchboard.peers.values() if p.session}:
+        yield f"{name}: the connected peers are not those with a session"
 
 
 def leaked_htlc_state(hub: Backend) -> Iterator[str]:

@@ -32,7 +32,7 @@ class BackupHandlers(Handlers):
         }
 
     async def verifybackup(self, *, backup: str) -> VerifiedBackup:
-        return {"channels": [_backed_up_channel(each) for each in self._decrypt(backup, "backup").channels]}
+        return {"channels": await collect(map(_backed_up_channel, self._decrypt(backup, "backup").channels))}
 
     async def restorebackup(self, *, backups: Sequence[str]) -> RestoredBackup:
         opened = [self._decrypt(each, "backups") for each in backups]

@@ -61,9 +61,12 @@ class Handlers:
     def _aliases(self, short_channel_ids: Iterable[str]) -> tuple[int, ...]:
         """The aliases of our channels with these ids. An unknown id is kept, and so matches no channel."""
         wanted = [arguments.short_channel_id(each, "out_channels") for each in short_channel_ids]
-        channels = (record.channel for record in self._node.channels.by_id.values() if wanted)
+        channels = (record.channel for record in self._with_short_ids(wanted))
         aliases = {each.short_channel_id: each.alias for each in channels if not each.is_recovered}
         return tuple(aliases.get(each, each) for each in wanted)
+
+    def _with_short_ids(self, short_channel_ids: Iterable[int]) -> Iterable[ChannelRecord]:
+        return filter(None, map(self._node.channels.summary.by_short_id.get, short_channel_ids))
 
     def _inbound_hops(self) -> list[tuple[ChannelRecord, Bolt11RouteHintHop]]:
         """Usable channels for which we have the peer's channel_update, by inbound capacity, largest first."""

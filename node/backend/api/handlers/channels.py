@@ -13,10 +13,12 @@ from node.backend.store.tables import CHANNEL_OF_ID, CLOSED_CHANNELS, CLOSED_WIT
 from node.channel.htlc_status import waits_for
 from node.channel.model import decode
 from node.payment.htlc import HtlcKey
-from node.runtime.batched_iteration import in_batches
+from node.runtime.batched_iteration import CHUNK_SIZE, collect, in_batches, one_by_one
 from node.schema.channels import ChannelDetails, ChannelInfo, PendingHtlc, PendingHtlcs
+from node.wire.ids import ChannelId
 
 ROWS_AT_ONCE = 200
+CHANNELS_PER_TURN = 50
 
 
 class ChannelHandlers(Handlers):
@@ -25,12 +27,13 @@ class ChannelHandlers(Handlers):
         records = (
             list(channels.by_id.values()) if node_id is None else channels.of_peer(arguments.node_id(node_id))
         )
-        return [channel_info(record, self._node) for record in records]
+        return await collect((channel_info(record, self._node) for record in records), CHANNELS_PER_TURN)
 
     async def htlcs(self, *, payment_hash: str) -> PendingHtlcs:
         wanted = arguments.hex_bytes(payment_hash, "payment_hash").hex() if payment_hash else ""
         tied_to, height = self._node.htlcs.paired_htlc, self._node.chain.height
-        found = [v for r in self._node.channels.by_id.values() for v in _pending_htlcs(r, tied_to, height)]
+        records = one_by_one(self._node.channels.by_id.values(), CHUNK_SIZE)
+        found = [v async for r in records for v in _pending_htlcs(r, tied_to, height)]
         return {"htlcs": [view for view in found if wanted in ("", view["payment_hash"])]}
 
     async def channeldetails(
@@ -44,8 +47,10 @@ class ChannelHandlers(Handlers):
                 return []
             wanted = funded
         # live ones first: a channel that is resolved meanwhile is then found twice, rather than not at all
-        live = channels.by_id.values() if peer is None else channels.of_peer(peer)
-        records = {r.channel.channel_id: r for r in live if wanted in (None, r.channel.channel_id)}
+        live = channels.by_id if peer is None else channels.by_peer.get(peer, {})
+        records = (
+            dict(live) if wanted is None else {key: live[key] for key in [ChannelId(wanted)] if key in live}
+        )
         if wanted is not None and not records:
             rows = await self._read(lambda store: CHANNEL_OF_ID.read(store, wanted))
         else:
@@ -58,7 +63,7 @@ class ChannelHandlers(Handlers):
         for record in records.values():
             found.append(channel_details(record, self._node))
             await asyncio.sleep(0)  # each rebuilds a commitment
-        if any(each["close"] and each["close"]["kind"] == "local" for each in found):
+        if [each async for each in one_by_one(found) if each["close"] and each["close"]["kind"] == "local"]:
             # it shows our signed commitment: if a crash undid the force close, we would go on and revoke that
             await self._node.journal.stored()
         return found

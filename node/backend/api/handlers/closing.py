@@ -16,8 +16,10 @@ from node.channel.onchain.claims import ClaimableOutput
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
 from node.feebump.claim_fees import MAX_FEERATE_PER_KW
+from node.feebump.forecast import CloseCost
 from node.feebump.requests import bump_cost_sat
 from node.payment.request import onchain_address
+from node.runtime.batched_iteration import CHUNK_SIZE, MAX_BATCH, collect, in_batches, one_by_one
 from node.schema.closing import (
     ChannelStress,
     CloseResult,
@@ -31,6 +33,7 @@ from node.schema.closing import (
 
 COMMAND_TIMEOUT_S = 30.0
 
+CLOSES_PER_TURN = 10  # each derives its claims
 MAX_WORST_CHANNELS = 20  # channels
 
 
@@ -77,10 +80,14 @@ class ClosingHandlers(Handlers):
         sweeper = self._node.chain.sweeper
         records = [
             r
-            for r in self._node.channels.by_id.values()
+            async for r in one_by_one(self._node.channels.by_id.values())
             if r.channel.phase in ENDED or (mempool and r.channel.spent and r.channel.spent.kind != "mutual")
         ]
-        return {"closes": [_force_close(record, sweeper.overview(record)) for record in records]}
+        return {
+            "closes": await collect(
+                (_force_close(record, sweeper.overview(record)) for record in records), CLOSES_PER_TURN
+            )
+        }
 
     async def bump(self, *, channel_id: str, feerate_per_kw: int) -> CloseResult:
         record = self._record(channel_id)
@@ -142,12 +149,14 @@ class ClosingHandlers(Handlers):
             "feerate_per_kw": result.feerate_per_kw,
             "height": result.height,
             "channels": len(result.channels),
-            "htlcs": sum(len(each.offered) + len(each.received) for each in result.channels),
+            "htlcs": sum(
+                [len(each.offered) + len(each.received) async for each in one_by_one(result.channels)]
+            ),
             "wallet_sat": result.wallet_sat,
             "deposit_sat": result.deposit_sat,
-            "peers_close": _stress_costs(result.peers_close),
-            "we_close": _stress_costs(result.we_close),
-            "worst_channels": _worst_channels(result),
+            "peers_close": await _stress_costs(result.peers_close),
+            "we_close": await _stress_costs(result.we_close),
+            "worst_channels": await _worst_channels(result),
         }
 
 
@@ -181,29 +190,36 @@ def _expected_output(claim: ClaimableOutput, height: int) -> ExpectedOutput:
     return {"what": claim.what, "sat": claim.sat, "state": state}
 
 
-def _stress_costs(outcome: ScenarioForecast) -> StressCosts:
-    costs = outcome.expected.costs.values()
+async def _stress_costs(outcome: ScenarioForecast) -> StressCosts:
+    async def total(part: Callable[[CloseCost], int]) -> int:
+        return sum(
+            [sum(map(part, costs)) async for costs in in_batches(outcome.expected.costs.values(), MAX_BATCH)]
+        )
+
     return {
         "fee_sat": outcome.expected.fee_sat,
-        "commitment_fee_sat": sum(each.commitment_sat for each in costs),
-        "cpfp_fee_sat": sum(each.cpfp_sat for each in costs),
-        "htlc_fee_sat": sum(each.htlc_fee_sat for each in costs),
-        "sweep_fee_sat": sum(each.sweep_sat for each in costs),
-        "wallet_fee_sat": sum(each.wallet_sat for each in costs),
+        "commitment_fee_sat": await total(lambda cost: cost.commitment_sat),
+        "cpfp_fee_sat": await total(lambda cost: cost.cpfp_sat),
+        "htlc_fee_sat": await total(lambda cost: cost.htlc_fee_sat),
+        "sweep_fee_sat": await total(lambda cost: cost.sweep_sat),
+        "wallet_fee_sat": await total(lambda cost: cost.wallet_sat),
         "lost_sat": outcome.worst.lost_sat,
         "unavoidable_sat": outcome.worst.unavoidable_sat,
         "deposit_sat": outcome.deposit_sat,
-        "waiting_channels": sum(each.is_waiting for each in costs),
-        "waiting_fee_sat": sum(each.waiting_fee_sat for each in costs),
+        "waiting_channels": await total(lambda cost: cost.is_waiting),
+        "waiting_fee_sat": await total(lambda cost: cost.waiting_fee_sat),
     }
 
 
-def _worst_channels(result: StressTestResult) -> list[ChannelStress]:
+async def _worst_channels(result: StressTestResult) -> list[ChannelStress]:
     def worst(channel: Channel) -> tuple[int, int]:
         name, outcomes = channel.channel_id, result.outcomes.values()
         lost_sat = max(each.worst.costs[name].lost_sat for each in outcomes)
         return lost_sat, max(each.expected.costs[name].fee_sat for each in outcomes)
 
+    found: list[Channel] = []
+    async for channels in in_batches(result.channels, CHUNK_SIZE):
+        found = sorted((*found, *channels), key=worst, reverse=True)[:MAX_WORST_CHANNELS]
     return [
         {
             "channel_id": each.channel_id.hex(),
@@ -213,5 +229,5 @@ def _worst_channels(result: StressTestResult) -> list[ChannelStress]:
             "fee_sat": worst(each)[1],
             "lost_sat": worst(each)[0],
         }
-        for each in sorted(result.channels, key=worst, reverse=True)[:MAX_WORST_CHANNELS]
+        for each in found
     ]

@@ -36,6 +36,7 @@ from node.errors import Invalid
 from node.payment import routing_policy
 from node.payment.htlc import HtlcKey
 from node.payment.routing_policy import ChannelRoutingPolicy, PolicyLevel, PolicyOverride
+from node.runtime.batched_iteration import one_by_one
 from node.schema.call import Empty
 from node.schema.forwards import (
     MAX_FORWARDS,
@@ -55,6 +56,7 @@ from node.wire.ids import NodeId
 MAX_CHANNELS = 1_000  # of a filter
 ROWS_AT_ONCE = 100  # read from each channel of a filter
 SCANNED_AT_ONCE = 50_000  # forwards, with both filters: no index has the pairs
+POLICIES_PER_TURN = 50
 
 ACTIONS = ("resume", "fail", "settle")
 
@@ -103,22 +105,20 @@ class ForwardHandlers(Handlers):
 
     def _with_other_ids(self, named: frozenset[int]) -> frozenset[int]:
         """A forward is stored under the id that its channel had at the time."""
-        records = self._node.channels.by_id.values() if named else ()
-        known = (record.channel.short_channel_ids for record in records)
-        return named.union(*(ids for ids in known if not named.isdisjoint(ids)))
+        return named.union(*(record.channel.short_channel_ids for record in self._with_short_ids(named)))
 
     async def fees(self) -> FeePolicies:
         own = self._node.announcer.own_policies
         default, sources = own.default()
         peers = [
             cast("PeerPolicy", {"node_id": node_id.hex(), **setting.given})
-            for node_id, setting in own.peers().items()
+            async for node_id, setting in one_by_one(own.peers().items(), POLICIES_PER_TURN)
         ]
-        records = [r for r in self._node.channels.by_id.values() if r.channel.phase not in ENDED]
+        records = (r for r in list(self._node.channels.by_id.values()) if r.channel.phase not in ENDED)
         return {
             "default": {**policy_fields(default), "from": _source_names(sources)},
             "peers": peers,
-            "channels": [self._channel_policy(record) for record in records],
+            "channels": await collect(map(self._channel_policy, records), POLICIES_PER_TURN),
         }
 
     async def setfees(
@@ -164,11 +164,9 @@ class ForwardHandlers(Handlers):
             own.clear_enabled(
                 list(own.settings if scope is None else node.channels.by_peer.get(NodeId(scope), {}))
             )
-        changed = node.announcer.set_policy(scope, setting)
-        for record in changed:
-            node.announcer.renewed(record, node.switchboard.session_of(record.node_id))
+        changed = await node.announcer.set_policy(scope, setting)
         await node.journal.stored()
-        return {"changed": [self._channel_policy(record) for record in changed]}
+        return {"changed": await collect(map(self._channel_policy, changed), POLICIES_PER_TURN)}
 
     async def maintenance(self) -> MaintenanceStatus:
         switch = self._node.maintenance
@@ -182,7 +180,7 @@ class ForwardHandlers(Handlers):
         }
 
     async def setmaintenance(self, *, enabled: bool) -> MaintenanceStatus:
-        self._node.maintenance.set(is_on=enabled)
+        await self._node.maintenance.set(is_on=enabled)
         return await self.maintenance()
 
     def _channel_policy(self, record: ChannelRecord) -> ChannelPolicy:

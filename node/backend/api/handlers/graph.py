@@ -15,6 +15,7 @@ from node.errors import DoesNotExist, Invalid, MalformedMessage
 from node.gossip import raw as gossip
 from node.gossip.graph import AnnouncedChannel, AnnouncedNode
 from node.gossip.raw import node_addresses
+from node.runtime.batched_iteration import one_by_one
 from node.schema.graph import (
     GraphChange,
     GraphChannel,
@@ -54,12 +55,14 @@ class GraphHandlers(Handlers):
             raise DoesNotExist(
                 f"node_id: the graph has no such node: {node_id}; it has only nodes with public channels"
             )
-        theirs = (
-            each for each in tuple(graph.channels.values()) if wanted in (each.node_id_1, each.node_id_2)
-        )
+        theirs = [
+            each
+            async for each in one_by_one(graph.channels.values())
+            if wanted in (each.node_id_1, each.node_id_2)
+        ]
         return {
             **node_details(known),
-            "channels": [self._channel(each, details=details) for each in theirs],
+            "channels": await collect(self._channel(each, details=details) for each in theirs),
         }
 
     async def graphchannel(

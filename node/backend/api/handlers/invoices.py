@@ -1,7 +1,9 @@
 """API handlers: BOLT 11 invoices and incoming payments."""
 
 from collections.abc import Sequence
+from contextlib import aclosing
 from functools import partial
+from itertools import chain
 
 from msgspec import msgpack
 
@@ -11,6 +13,7 @@ from node.backend.api.formats import format_records, format_scid
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.route_arguments import MAX_HINTS, RouteHints
 from node.backend.channels.inbound_channels import SPARE
+from node.backend.channels.summary import Trait
 from node.backend.payments.receiving import OPEN_STATES, InvoiceRecord
 from node.backend.store.tables import (
     CANCELLED_INVOICES,
@@ -28,6 +31,7 @@ from node.payment.bolt12 import origin
 from node.payment.fallback import fallback_of
 from node.payment.invoice_htlcs import InvoiceHtlcRecord
 from node.payment.receive import IncomingPhase
+from node.runtime.batched_iteration import CHUNK_SIZE, one_by_one
 from node.schema.call import Empty
 from node.schema.invoices import (
     MAX_INVOICES,
@@ -38,6 +42,7 @@ from node.schema.invoices import (
     InvoiceOrigin,
     RouteHintHop,
 )
+from node.wire.ids import NodeId
 
 SETTLED, PENDING = "settled", "pending"
 STORED_INVOICES = {
@@ -115,33 +120,35 @@ class InvoiceHandlers(Handlers):
         if hold and known is not None:
             made["preimage"] = known.hex()
         # the caller's hints may name a channel that an LSP has yet to open
-        inbound = "" if route_hints else self._inbound_warning(hints, amount_msat or 1)
+        inbound = "" if route_hints else await self._inbound_warning(hints, amount_msat or 1)
         exposure = self._node.chain.htlc_limit.invoice_warning(amount_msat or 1)
         if warning := "; ".join(filter(None, (inbound, exposure))):
             made["warning"] = warning
         return made
 
-    def _inbound_warning(self, hints: RouteHints, amount_msat: int) -> str:
+    async def _inbound_warning(self, hints: RouteHints, amount_msat: int) -> str:
         """Empty if the announced channels, and those of hinted peers, can receive the amount."""
         hinted = {hint[-1].node_id for hint in hints or self._node.announcer.route_hints(amount_msat)}
-        known_msat = hidden_msat = 0
-        for record in self._node.channels.by_id.values():
-            channel = record.channel
-            if not channel.is_usable:
-                continue
-            if channel.announcement.remote_signatures is None and record.node_id not in hinted:
-                hidden_msat += receivable_msat(channel)
-            elif (known_msat := known_msat + receivable_msat(channel)) >= amount_msat:
-                return ""
+        channels, known_msat = self._node.channels, 0
+        of_hinted = (record for peer in sorted(hinted) for record in channels.of_peer(NodeId(peer)))
+        private = [record for record in of_hinted if record not in channels.summary[Trait.ANNOUNCED]]
+        async with aclosing(
+            one_by_one(chain(private, channels.summary[Trait.ANNOUNCED]), CHUNK_SIZE)
+        ) as records:
+            async for record in records:
+                known_msat += receivable_msat(record.channel) if record.channel.is_usable else 0
+                if known_msat >= amount_msat:
+                    return ""
+        usable = one_by_one(channels.summary[Trait.USABLE], CHUNK_SIZE)
         remedy = "reconnect to your peers, or get inbound liquidity"
-        if known_msat + hidden_msat >= amount_msat:
+        if sum([receivable_msat(record.channel) async for record in usable]) >= amount_msat:
             remedy = "make the invoice with `private`, or wait until your public channels are announced"
         return f"the channels that a payer can find can receive only {known_msat // SAT:,} sat now; {remedy}"
 
     def _with_private_channels(self, hints: RouteHints, amount_msat: int | None) -> RouteHints:
         """Each hint reveals a channel, so there are only enough for twice the amount, and only to peers that payers find."""
         node, named, room_msat = self._node, {hint[-1].short_channel_id for hint in hints}, 0
-        private = (record for record in node.channels.by_id.values() if not record.channel.announce)
+        private = (record for record in node.announcer.shortlist.records() if not record.channel.announce)
         for channel in node.announcer.inbound(private):
             if len(hints) >= MAX_HINTS or (amount_msat and room_msat >= SPARE * amount_msat):
                 break

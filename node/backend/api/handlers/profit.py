@@ -4,7 +4,6 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 from functools import partial
-from typing import Any, TypeVar
 
 from msgspec import msgpack
 
@@ -34,14 +33,11 @@ from node.backend.store.report_queries import (
 from node.backend.store.store import StoreUnavailable
 from node.backend.store.tables import LAST, BalanceSampleRow, RowQuery, RowReader
 from node.errors import Invalid, Refused
-from node.runtime.batched_iteration import in_batches
+from node.runtime.batched_iteration import in_batches, one_by_one
 from node.schema.profit import MAX_NAMES, Names, NodeName, ProfitReport, RecentActivity
 from node.wire.ids import NodeId
 
-Row = TypeVar("Row", bound=tuple[Any, ...])
-
 DEFAULT_PERIOD_S = 30 * DAY_S
-ROWS_AT_ONCE = 5_000
 
 
 class ProfitHandlers(LedgerReader):
@@ -54,24 +50,25 @@ class ProfitHandlers(LedgerReader):
         observations = await self._observations(since_s, end_s)
         live = self._live_channels()
         channels = await self._read_closed_channels() | live
-        tally = ProfitTally([channel for channel, _ in channels.values()], await self._all(SHORT_IDS_AFTER))
+        tally, states = ProfitTally(), [channel async for channel, _ in one_by_one(channels.values())]
+        await tally.add_channels(states, await self._all(SHORT_IDS_AFTER))
         period = Period(*(math.ceil(min(time_s * PER_S, LAST)) for time_s in (since_s, end_s)))
-        tally.add_forwards((await node.segments.sums(period)).values())
-        tally.add_rebalances(await self._read(lambda store: REBALANCE_SUMS.read(store, *period)))
+        await tally.add_forwards((await node.segments.sums(period)).values())
+        await tally.add_rebalances(await self._read(lambda store: REBALANCE_SUMS.read(store, *period)))
         ledger_error = None
         try:
-            _, entries = await self._on_chain(channels)
+            _, entries = await self._on_chain(channels, of_channels=True)
         except StoreUnavailable:
             raise
         except Refused as error:  # bitcoind is away, and the other figures do not need it
             ledger_error = str(error)
         else:
-            tally.add_ledger(entries, since_s, end_s)
+            await tally.add_ledger(entries, since_s, end_s)
         builder = ProfitReportBuilder(node, since_s, end_s, tally, observations)
         async for batch in in_batches(channels.values(), CHUNK_SIZE):
             for channel, key_index in batch:
                 builder.add(channel, key_index)
-        return builder.report(until_s, ledger_error)
+        return await builder.report(until_s, ledger_error)
 
     async def _observations(self, since_s: float, until_s: float) -> Observations:
         recorder = self._node.uptime
@@ -86,15 +83,6 @@ class ProfitHandlers(LedgerReader):
         hours = Span(first * capital.HOUR_S, min(end * capital.HOUR_S, observed_s))
         before, last = [await self._read(partial(_balances_before, hour)) for hour in (first, end)]
         return Observations(observed_s, spans, hours, channels, before, last)
-
-    async def _all(self, query: RowQuery[Row]) -> list[Row]:
-        """Of a query that pages by its first column."""
-        rows: list[Row] = []
-        while True:
-            page = await self._read(partial(_page, query, rows[-1][0] if rows else -1))
-            rows += page
-            if len(page) < ROWS_AT_ONCE:
-                return rows
 
     async def recent(self) -> RecentActivity:
         time_s = self._node.runtime.now()
@@ -117,8 +105,8 @@ class ProfitHandlers(LedgerReader):
         short_ids = {
             text: arguments.short_channel_id(text, "short_channel_ids") for text in short_channel_ids
         }
-        records = self._node.channels.by_id.values() if short_ids else ()
-        peers = {short_id: r.node_id for r in records for short_id in r.channel.short_channel_ids}
+        live = self._node.channels.summary.by_short_id
+        peers = {short_id: live[short_id].node_id for short_id in short_ids.values() if short_id in live}
         async for batch in in_batches(sorted(set(short_ids.values()) - peers.keys()), CHUNK_SIZE):
             peers |= await self._read(partial(_former_peers, batch))
         channels = [(text, peers[short_id]) for text, short_id in short_ids.items() if short_id in peers]
@@ -129,10 +117,6 @@ class ProfitHandlers(LedgerReader):
 
     def _name(self, node_id: NodeId) -> NodeName:
         return {"node_id": node_id.hex(), "alias": alias_of(self._node.graph.nodes.get(node_id))}
-
-
-def _page(query: RowQuery[Row], after: int, store: RowReader) -> list[Row]:
-    return query.read(store, after, ROWS_AT_ONCE)
 
 
 def _balances_before(hour: int, store: RowReader) -> dict[int, BalanceSampleRow]:

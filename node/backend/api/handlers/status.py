@@ -11,6 +11,7 @@ from node.backend.api.bitcoinds import bitcoinds
 from node.backend.api.caller import LOCAL, ORIGIN
 from node.backend.api.handlers.base import Handlers
 from node.backend.api.handlers.cluster import frontend_info
+from node.backend.channels.summary import Trait
 from node.backend.node import Node
 from node.backend.waits.monitor import TimedWait
 from node.config import changes, scope
@@ -19,6 +20,7 @@ from node.config.stored import BY_COMMAND, BY_ROLLBACK
 from node.config.unusual_values import warnings_for
 from node.errors import DoesNotExist, ErrorCode, Invalid, Refused
 from node.runtime import logs
+from node.runtime.batched_iteration import collect
 from node.schema.call import Empty
 from node.schema.status import (
     AlarmInfo,
@@ -83,8 +85,10 @@ class StatusHandlers(Handlers):
             },
             "channel_backup": node.recovery.backups.state,
             "store": {"commits": node.store.commits, "lease_left_s": node.store.lease_left_s},
-            "peers": sum(1 for peer in node.switchboard.peers.values() if peer.session),
+            "peers": len(node.switchboard.connected),
             "channels": len(node.channels.by_id),
+            "channels_usable": len(node.channels.summary[Trait.USABLE]),
+            "channels_by_phase": node.channels.summary.phases,
         }
 
     async def blocks(self, *, after: str) -> list[BlockInfo]:
@@ -155,7 +159,9 @@ class StatusHandlers(Handlers):
     async def waits(self, *, overdue: bool) -> list[WaitInfo]:
         monitor = self._node.waits
         await monitor.update()
-        return [_wait_info(self._node, each) for each in (monitor.overdue if overdue else monitor.current)]
+        return await collect(
+            _wait_info(self._node, each) for each in (monitor.overdue if overdue else monitor.current)
+        )
 
     async def stop(self) -> Empty:
         self._node.stop_requested.set()

@@ -25,6 +25,7 @@ from node.bitcoin.transaction import TxOut, parse, txid_of
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, MalformedMessage, Refused
 from node.payment.request import onchain_address
+from node.runtime.batched_iteration import CHUNK_SIZE, one_by_one
 from node.schema.call import Empty
 from node.schema.limits import MAX_SAT
 from node.schema.transactions import (
@@ -52,9 +53,13 @@ class TransactionHandlers(Handlers):
         if not 0 < count <= MAX_LISTED_OUTPUTS:
             raise Invalid(f"count: {count} is out of range; use 1 to {MAX_LISTED_OUTPUTS}")
         entries = await self._node.wallet.wallet_history(count)
-        labels = await self._read(partial(labels_of, [each.txid for each in entries]))
-        shares = await self._read(partial(wallet_shares, [each.txid for each in entries if each.sat < 0]))
-        entries = [_with_share(each, shares.get(each.txid), self._node.config.network) for each in entries]
+        labels = await self._read(partial(labels_of, [each.txid async for each in one_by_one(entries)]))
+        shares = await self._read(
+            partial(wallet_shares, [each.txid async for each in one_by_one(entries) if each.sat < 0])
+        )
+        entries = await collect(
+            _with_share(each, shares.get(each.txid), self._node.config.network) for each in entries
+        )
         return [
             {
                 "txid": entry.txid[::-1].hex(),
@@ -68,7 +73,7 @@ class TransactionHandlers(Handlers):
                 "replaced": entry.is_replaced,
                 "label": labels.get(entry.txid, ""),
             }
-            for entry in entries
+            async for entry in one_by_one(entries, CHUNK_SIZE)
         ]
 
     async def transactiondetails(self, *, txids: Sequence[str]) -> list[TransactionDetails]:
@@ -76,7 +81,7 @@ class TransactionHandlers(Handlers):
             raise Invalid(f"txids: {len(txids)} entries given; use at most {MAX_DETAILED}")
         wallet, network = self._node.wallet, self._node.config.network
         known = await wallet.raw_wallet_transactions(
-            [arguments.hex_bytes(each, "txids")[::-1] for each in txids]
+            [arguments.hex_bytes(each, "txids")[::-1] async for each in one_by_one(txids)]
         )
         return await collect(
             _details(each, network) for each in await wallet.wallet_details(list(known.values()), network)

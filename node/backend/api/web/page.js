@@ -589,24 +589,28 @@ $("period").onchange = showProfit;
 
 // each for ever; who serves the page may be away, and comes back
 
-async function again(work, pause) {
+// A list that takes a large node long is followed by a pause of `rest` times as long.
+async function again(work, pause, rest = 0) {
   for (;;) {
+    const began = performance.now();
+    let took = 0;
     try {
       if (!document.hidden) await work();
+      took = performance.now() - began;
     } catch (error) {
       state("bad", error instanceof TypeError ? "the node does not answer" : error.message);
     }
-    await new Promise((over) => setTimeout(over, pause));
+    await new Promise((over) => setTimeout(over, Math.max(pause, rest * took)));
   }
 }
 
 ({ controls, splices: maySplice } = await (await fetch("settings.json")).json());
 again(showCluster, EVERY_MS);
 again(showNode, EVERY_MS);
-again(showChannels, CHANNELS_MS);
+again(showChannels, CHANNELS_MS, 5);
 again(showWallet, CHANNELS_MS);
 again(showStress, CHANNELS_MS);
 again(showOffers, CHANNELS_MS);
-again(showProfit, PROFIT_MS);
+again(showProfit, PROFIT_MS, 100);
 again(showNews, EVERY_MS / 4);
 again(listen, EVERY_MS);

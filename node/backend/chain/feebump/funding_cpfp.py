@@ -19,6 +19,7 @@ from node.backend.chain.wallet.manual_spends import ManualSpends
 from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.chain.wallet.spend_priority import SpendPriorityLock
 from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.summary import Trait
 from node.bitcoin.block import parse_transaction
 from node.bitcoin.fees import DUST_P2WPKH_SAT
 from node.channel.model import Channel
@@ -89,7 +90,7 @@ class FundingCpfp:
     def _urgent_fundings(self, height: int) -> dict[bytes, tuple[bytes, list[UrgentHtlc]]]:
         """The urgent fundings and their HTLCs, by txid: one transaction may fund several channels."""
         found: dict[bytes, list[UrgentHtlc]] = {}
-        for channel in (record.channel for record in self._channels.by_id.values()):
+        for channel in (record.channel for record in self._channels.summary[Trait.UNCONFIRMED]):
             if (channel.is_opener or channel.splicing.index) and channel.is_zero_conf and not channel.depth:
                 for stake in stakes(channel, height, partial(self._is_forward, channel)):
                     found.setdefault(channel.funded.funding.txid, []).append(stake)

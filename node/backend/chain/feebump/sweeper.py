@@ -24,7 +24,7 @@ from node.backend.chain.publisher import TxPublisher
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fundings import WalletFunder
 from node.backend.chain.wallet.health import WalletHealth
-from node.backend.chain.wallet.reserve import reserve_for_channels
+from node.backend.chain.wallet.reserve import reserve_for
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
@@ -442,7 +442,11 @@ class Sweeper:
             channel if channel.channel_id in self._channels.closing else record.channel
             for record, channel in read.channels.items()
         ]
-        exposures = (exposure_of(each, height, partial(self._is_forward, each)) for each in channels)
+        exposures = (
+            exposure_of(each, height, partial(self._is_forward, each))
+            for each in channels
+            if each.offered or each.received
+        )
         still_open = (
             each
             for each in channels
@@ -456,7 +460,7 @@ class Sweeper:
             later=read.later,
             timed=read.timed,
             exposures=[*filter(None, exposures), *read.unread],
-            reserve_sat=reserve_for_channels(sum(each.form.needs_fee_input for each in still_open)),
+            reserve_sat=reserve_for(still_open),
         )
 
     def _may_wait(self) -> bool:

@@ -13,6 +13,7 @@ from node.backend.chain.chain_health import ChainHealth
 from node.backend.chain.stress.losses import HtlcLoss, RecentLosses
 from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
+from node.backend.channels.summary import Trait
 from node.backend.store.journal import Journal
 from node.channel.limits import is_far_below_estimate
 from node.channel.model import SAT, Channel, FulfillResolution, Htlc, UpdateState
@@ -232,8 +233,7 @@ class HtlcLimit:
         self.rules, height = self.current_rules(), self._height()
         self._peers, self._accounts, self._taken, self._unpaired = {}, {}, {}, {}
         self._node_msat = self.needed_sat = 0
-        channels = (record.channel for record in self._channels.by_id.values())
-        busy = (ch for ch in channels if ch.offered or ch.received)
+        busy = (record.channel for record in self._channels.summary.with_htlcs)
         held = [(key, legs) for ch in busy for key, legs in self._held(ch, height) if legs]
         for key, legs in held:
             self._count_with(key, legs, sys.maxsize)
@@ -338,7 +338,7 @@ class HtlcLimit:
 
     def invoice_warning(self, amount_msat: int) -> str:
         """Empty if a channel would take a payment of this amount now."""
-        channels = (record.channel for record in self._channels.by_id.values() if record.channel.is_usable)
+        channels = (record.channel for record in self._channels.summary[Trait.USABLE])
         refusal = None
         for ch in islice(channels, MAX_TRIED_CHANNELS if self._config.enforce else 0):
             if (refusal := self.expected_refusal(ch, amount_msat)) is None:

@@ -4,6 +4,7 @@ import asyncio
 import math
 from collections.abc import Collection, Sequence
 from functools import partial
+from operator import attrgetter
 from typing import TypeVar
 
 from msgspec import Struct
@@ -15,7 +16,7 @@ from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fee_coins import FeeUtxoSource, MempoolCache
 from node.backend.chain.wallet.fundings import WalletFunder
 from node.backend.chain.wallet.health import WalletHealth
-from node.backend.chain.wallet.reserve import AnchorReserve, reserve_for_channels
+from node.backend.chain.wallet.reserve import AnchorReserve, reserve_for
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.channel.model import Channel
 from node.channel.parameters import MIN_FEERATE_PER_KW
@@ -28,7 +29,7 @@ from node.feebump.planner.pool import payable_sat
 from node.feebump.requests import exposure_of
 from node.payment.htlc import HtlcKey
 from node.runtime import logs
-from node.runtime.batched_iteration import in_batches
+from node.runtime.batched_iteration import CHUNK_SIZE, collect, in_batches, one_by_one, pause
 from node.runtime.runtime import Runtime
 from node.wire.ids import NodeId
 
@@ -166,26 +167,31 @@ class StressTester:
         async with self._one:
             coins = await self._coins()
             closing, staying = list[ChannelRecord](), list[Channel]()
-            for record in self._channels.by_id.values():  # copies, since payments go on meanwhile
-                channel = record.channel
+            # as they are now, since payments go on meanwhile
+            records = list(self._channels.by_id.values())
+            states, busy = iter(list(map(attrgetter("channel"), records))), self._channels.summary.with_htlcs
+            ties = {key: self._paired_htlc(key) for each in busy for key in _keys(each.channel)}
+            async for record in one_by_one(records, CHUNK_SIZE):
+                channel = next(states)
                 is_closing = peer in {None, record.node_id} or channel.channel_id in self._channels.closing
                 if is_closing and can_close(channel):
                     closing.append(ChannelRecord(channel, record.keys, record.key_index))
                 elif not is_closing:
                     staying.append(channel)
-            exposures = (exposure_of(each, height, partial(self._is_forward, each)) for each in staying)
+            exposures = await collect(
+                exposure_of(each, height, partial(self._is_forward, each)) for each in staying
+            )
             wallet = ForecastWallet(
                 coins=coins,
                 exposures=list(filter(None, exposures)),
-                reserve_sat=reserve_for_channels(sum(each.form.needs_fee_input for each in staying)),
+                reserve_sat=reserve_for(staying),
                 full_reserve_sat=self._reserve.wanted_sat(),
             )
-            ties = {key: self._paired_htlc(key) for each in closing for key in _keys(each.channel)}
             outcome = partial(_outcome, closing, ties.get, wallet, height, rate_per_kw)
             result = StressTestResult(
                 feerate_per_kw=rate_per_kw,
                 height=height,
-                channels=[each.channel for each in closing],
+                channels=[each.channel async for each in one_by_one(closing)],
                 wallet_sat=payable_sat((each.utxo for each in coins), rate_per_kw),
                 peers_close=await outcome(we_close=False),
                 we_close=await outcome(we_close=True),
@@ -257,7 +263,7 @@ async def _outcome(
     *,
     we_close: bool,
 ) -> ScenarioForecast:
-    ids, found = {each.channel.channel_id for each in records}, list[ForceCloseForecast]()
+    ids, found = {each.channel.channel_id async for each in one_by_one(records)}, list[ForceCloseForecast]()
     for is_settled in (False, True):
         closes = CloseModeler(ids, paired_htlc, we_close=we_close, is_settled=is_settled)
         each = [
@@ -277,4 +283,4 @@ async def _run_in_slices(work: Work[T]) -> T:
         except StopIteration as end:
             result: T = end.value
             return result
-        await asyncio.sleep(0)
+        await pause()

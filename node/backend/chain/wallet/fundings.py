@@ -30,6 +30,7 @@ from node.backend.chain.wallet.reserve import AnchorReserve
 from node.backend.chain.wallet.unconfirmed import contested, outputs_of, unconfirmed
 from node.backend.channels.batch import MAX_FEE_SHARE, FundingRequests, FundingTxOptions
 from node.backend.channels.channels import ChannelRegistry
+from node.backend.channels.summary import Trait
 from node.backend.store.journal import Journal
 from node.backend.store.store import Store
 from node.backend.store.tables import META, PUBLISHES
@@ -141,7 +142,7 @@ class WalletFunder:
         """By txid, the fundings that our channels have and the publisher has not: see `openpsbt`."""
         return {
             funding.txid: funding.tx
-            for record in self._channels.by_id.values()
+            for record in self._channels.summary[Trait.HAS_FUNDING_TX]
             if (funding := record.channel.funding) is not None
             and funding.tx
             and not self._publisher.is_funding(funding.txid)

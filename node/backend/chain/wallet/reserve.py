@@ -1,7 +1,7 @@
 """The anchor reserve: wallet funds kept to fee-bump commitments and HTLC transactions."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from itertools import islice
 
@@ -10,6 +10,7 @@ from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fee_coins import MempoolCache
 from node.backend.chain.wallet.interface import OnChainWallet
 from node.backend.channels.channels import ChannelRegistry
+from node.channel.model import Channel
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.errors import Refused
 from node.feebump.claim_fees import TARGETS
@@ -30,7 +31,12 @@ def reserve_for_channels(channels: int) -> int:
 
 def wanted_sat(channels: ChannelRegistry, more: int = 0) -> int:
     """The anchor reserve for the current channels plus `more`."""
-    needy = (1 for record in channels.by_id.values() if record.channel.form.needs_fee_input)
+    return reserve_for((record.channel for record in channels.by_id.values()), more)
+
+
+def reserve_for(channels: Iterable[Channel], more: int = 0) -> int:
+    """It reads only as many channels as reach MAX_SAT."""
+    needy = (1 for channel in channels if channel.form.needs_fee_input)
     return reserve_for_channels(more + sum(islice(needy, MAX_SAT // SAT_PER_CHANNEL + 1)))
 
 
