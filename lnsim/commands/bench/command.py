@@ -76,6 +76,9 @@ CoresOption = Annotated[
 RoundsOption = Annotated[
     int | None, typer.Option(min=1, max=200, help="For `failover`: kills of each kind. Default: 20.")
 ]
+ChannelsOption = Annotated[
+    int | None, typer.Option("--channels", min=2, help="Open channels, for `large`. Default: 10,000.")
+]
 LeaseOption = Annotated[
     float | None,
     typer.Option(min=0.5, max=600, help="For `failover`: the setting lease_s. Default: the node's."),
@@ -121,18 +124,18 @@ def bench(
     cores: CoresOption = None,
     rounds: RoundsOption = None,
     lease_s: LeaseOption = None,
+    channels: ChannelsOption = None,
 ) -> None:
     """Benchmark the node, beside this machine's limits measured in the same run."""
-    chosen = list(dict.fromkeys(names or _possible()))
-    unknown = [name for name in chosen if name not in BENCHMARKS]
-    if unknown:
-        _refuse(f"no benchmark {unknown[0]!r}; there are {', '.join(BENCHMARKS)}")
+    chosen = _chosen(names)
     if "payments" not in chosen and (graph or seed != 1 or seeds or count or remember):
         _refuse("--graph, --seed, --seeds, --count and --remember are for `payments`; name that benchmark")
     if cores and "hosts" not in chosen:
         _refuse("--cores is for `hosts`; name that benchmark")
     if (rounds or lease_s) and "failover" not in chosen:
         _refuse("--rounds and --lease-s are for `failover`; name that benchmark")
+    if channels and not {"large", "large_postgres"} & set(chosen):
+        _refuse("--channels is for `large` and `large_postgres`; name one of them")
     clustered = [name for name in chosen if name in ("hosts", "failover")]
     if clustered and "relay" not in chosen and set(against or ()) - {eclair.NAME}:
         _refuse(f"--against: `{clustered[0]}` compares only with {eclair.NAME}, since no other has frontends")
@@ -140,7 +143,9 @@ def bench(
     with tempfile.TemporaryDirectory(prefix="lnsim-bench-") as directory:
         plan = plans.quick(Path(directory)) if quick else plans.BenchmarkPlan(directory=Path(directory))
         plan = replace(plan, seconds=seconds or plan.seconds, database=database)
-        plan = replace(plan, host_cores=cores or plan.host_cores)
+        plan = replace(
+            plan, host_cores=cores or plan.host_cores, open_channels=channels or plan.open_channels
+        )
         plan = replace(plan, failover_rounds=rounds or plan.failover_rounds, lease_s=lease_s or plan.lease_s)
         plan = replace(plan, graph_file=graph, first_seed=seed, remembers=remember)
         plan = replace(plan, seeds=seeds or plan.seeds, payments=count or plan.payments)
@@ -157,6 +162,13 @@ def bench(
         typer.echo(msgspec.json.encode(_rounded(figures)).decode())
     else:
         _show(figures, plan)
+
+
+def _chosen(names: list[str] | None) -> list[str]:
+    for name in names or ():
+        if name not in BENCHMARKS:
+            _refuse(f"no benchmark {name!r}; there are {', '.join(BENCHMARKS)}")
+    return list(dict.fromkeys(names or _possible()))
 
 
 def _possible() -> Iterator[str]:

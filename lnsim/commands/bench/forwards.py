@@ -91,7 +91,12 @@ async def perform(stage_of: Callable[[MetricsRecorder], Awaitable[Stage]], measu
 
 
 async def pay(
-    context: RunContext, users: Sequence[int], seconds: float, invoices: dict[str, str] | None = None
+    context: RunContext,
+    users: Sequence[int],
+    seconds: float,
+    invoices: dict[str, str] | None = None,
+    *,
+    most: int | None = None,
 ) -> LoadResult:
     """Keep `users[i]` payments of workload i in flight for `seconds`. Raises CallFailed if none settles."""
     lines = list[PaymentLogLine]()
@@ -102,7 +107,7 @@ async def pay(
             continue
         spec = context.stage.scenario.workloads[number]
         assert isinstance(spec, Payments), "a benchmark has no other"
-        spec = replace(spec, users=count, start_s=began_s, duration_s=seconds)
+        spec = replace(spec, users=count, start_s=began_s, duration_s=seconds, count=most)
         workloads.append(PaymentsWorkloadRunner(context, spec, number).run(invoices))
     await all_of(*workloads)
     if await context.background.drain(PAYMENT_TIMEOUT_S):

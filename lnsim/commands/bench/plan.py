@@ -54,6 +54,7 @@ class BenchmarkPlan(Struct, frozen=True, kw_only=True):
     planned_closes: int = 200  # of `planner`
     market_seeds: int = 2  # for each trace of `fee_market`
     stored_channels: tuple[int, ...] = (10, 1_000, 10_000, 50_000)  # of one backend, ascending
+    open_channels: int = 10_000  # of `large`
     crowd: int = 20_000
     past_htlcs: int = 10_000_000
     past_forwards: int = 1_000_000
@@ -98,6 +99,7 @@ def quick(directory: Path) -> BenchmarkPlan:
         closes=100,
         market_seeds=1,
         stored_channels=(10, 1_000),
+        open_channels=300,
         crowd=1_000,
         active_channels=100,
         frontends=(1,),

@@ -13,6 +13,7 @@ from lnsim.commands.bench.internal import (
     closes,
     fee_market,
     frontend,
+    large,
     link,
     lists,
     onion_flood,
@@ -59,6 +60,11 @@ class Benchmark(Struct, frozen=True):
         return found if isinstance(found, dict) else run_loop(found)
 
 
+LARGE_GOALS = (
+    BenchmarkGoal(("turn_cpu_ms",), at_most=50.0),
+    BenchmarkGoal(("p99_ratio",), at_most=3.0),
+    *(BenchmarkGoal(("ratio", call), at_most=2.0) for call in ("pay", "invoice", "setfees", "getinfo")),
+)
 BENCHMARKS = {
     benchmark.name: benchmark
     for benchmark in (
@@ -157,6 +163,21 @@ BENCHMARKS = {
             "throughput on PostgreSQL over TLS links, against SQLite over Unix sockets",
             busy.databases,
             (BenchmarkGoal(("ratio",), at_least=0.8),),
+            lacks=busy.lacks_postgres,
+        ),
+        Benchmark(
+            "large",
+            "pauses of a node with many channels and a long history",
+            large.run,
+            LARGE_GOALS,
+            graph=True,
+        ),
+        Benchmark(
+            "large_postgres",
+            "the same on PostgreSQL",
+            large.run_on_postgres,
+            LARGE_GOALS,
+            graph=True,
             lacks=busy.lacks_postgres,
         ),
         Benchmark(

@@ -1,5 +1,6 @@
 """Benchmark: the same payments relayed by our node and by other implementations."""
 
+import asyncio
 import os
 import time
 from collections import Counter
@@ -18,9 +19,11 @@ from lnsim.commands.bench.forwards import (
     CAPACITY_SAT,
     CLUSTER,
     OUR_CAPACITY_SAT,
+    PAYMENT_TIMEOUT_S,
     PAYMENTS,
     SEED,
     WARM_UP_S,
+    LoadResult,
     cluster_of,
     pay,
     perform,
@@ -50,6 +53,7 @@ SWEEP = (RelayLoad(2, 40), *ONE_LOAD, RelayLoad(2, 400), RelayLoad(8, 200), Rela
 PUSHED = 0.9  # of a payee's channel: what can be forwarded to it
 SPARE = 2.5  # times the payments that the best rate so far would need: none is made while others are measured
 CATCH_UP_S = 0.2  # of single payments after a load: they wait for what the relay has put off, and the next load does not
+LONE_PAUSE_S, MIN_LONE = 0.03, 5
 POLL_S = 0.5
 HINTS_TIMEOUT_S = 60.0  # until a node has sent its peers its channel_update
 OURS = "lnsim"
@@ -152,6 +156,8 @@ async def _through(
     unmeasured = [warm, await pay(context, [1], CATCH_UP_S, invoices)]
     await _prepare(context, [1], invoices, round(per_s * seconds))
     alone = await pay(context, [1], seconds, invoices)
+    await _prepare(context, [1], invoices, round(seconds / LONE_PAUSE_S) + MIN_LONE)
+    lone_cpu_ms = await _lone_cpu_ms(context, cpu_s, seconds, invoices, unmeasured)
     for load, each in zip(loads, users, strict=True):
         await _prepare(context, each, invoices, round(SPARE * per_s * seconds) + load.in_flight)
         figures = found[str(load)] = await _measure(context, cpu_s, each, seconds, invoices)
@@ -164,9 +170,31 @@ async def _through(
     return max(found.values(), key=lambda each: each["settled_per_s"]) | {
         "failed": failed,
         "alone_p50_ms": alone.latency_ms(0.5),
+        "lone_cpu_ms": lone_cpu_ms,
         "floor_cpu_ms": forward_cpu_ms(),
         "loads": found,
     }
+
+
+async def _lone_cpu_ms(
+    context: RunContext,
+    cpu_s: Callable[[], float],
+    seconds: float,
+    invoices: dict[str, str],
+    results: list[LoadResult],
+) -> float:
+    """Each payment finds the channels idle, so it shares no commitment with the one before.
+
+    The node's CPU in as long a time without payments is subtracted.
+    """
+    began_s, before_s, settled = time.monotonic(), cpu_s(), 0
+    while settled < MIN_LONE or time.monotonic() - began_s < seconds:
+        results.append(paid := await pay(context, [1], PAYMENT_TIMEOUT_S, invoices, most=1))
+        settled += paid.settled
+        await asyncio.sleep(max(LONE_PAUSE_S, paid.latency_ms(0.5) / 1_000))  # for the last revocations
+    after_s = cpu_s()
+    await asyncio.sleep(time.monotonic() - began_s)
+    return max(0.0, after_s - before_s - (cpu_s() - after_s)) / settled * 1_000
 
 
 def _users(loads: Sequence[RelayLoad], number: int) -> list[int]:
@@ -251,11 +279,12 @@ def _node_cpu_s(cluster: NodeUnderTest) -> float:
 
 # Relays side by side, a row for each node.
 
-COLUMNS = ("load", "settled/s", "failed", "p50", "p99", "CPU each", "alone: p50", "generator")
+COLUMNS = ("load", "settled/s", "failed", "p50", "p99", "CPU each", "alone: p50", "lone CPU", "generator")
 NOTES = (
     "load: the node's best, as PEERS:PAYMENTS, payers (and as many payees) and payments in flight",
     "failed: at all loads; alone: one payment at a time",
     "CPU each: of the node's processes, for a payment",
+    "lone CPU: the same for a payment that finds the node idle, which is the usual case",
     "generator: what making these payments took of this machine",
 )
 
@@ -273,6 +302,7 @@ def relays(figures: Mapping[str, Mapping[str, Any]]) -> RenderableType:
             _time(found["p99_ms"]),
             f"{found['relay_cpu_ms']:.2f} ms",
             _time(found["alone_p50_ms"]),
+            f"{found['lone_cpu_ms']:.1f} ms" if "lone_cpu_ms" in found else "",
             f"{found['generator_share']:.0%}",
         )
     parts: list[RenderableType] = [table, *_loads(figures), Text()]

@@ -273,6 +273,7 @@ def test_the_relay_benchmark_reports_its_best_load(plan):
     found = figures["lnsim"]
     assert found["failed"] == 0
     assert all(found[key] > 0 for key in ("settled_per_s", "p50_ms", "relay_cpu_ms", "alone_p50_ms"))
+    assert found["lone_cpu_ms"] >= 0
     assert list(found["loads"]) == ["1:1", "2:21"]
     best = found["loads"][f"{found['peers']}:{found['in_flight']}"]
     assert found["settled_per_s"] == best["settled_per_s"]
@@ -345,6 +346,8 @@ def test_every_benchmark_is_tested():
         "history",
         "hosts",
         "sizing",
+        "large",
+        "large_postgres",  # the same code, on the cluster of `postgres`
         "lists",
         "onion_flood",
         "onion_replay",
@@ -358,6 +361,14 @@ def test_every_benchmark_is_tested():
         "tower",
         "tower_block",
     }
+
+
+@pytest.mark.e2e
+def test_large_times_each_read_call_and_compares_with_a_small_node(plan):
+    figures = BENCHMARKS["large"].run(replace(plan, open_channels=22))
+    assert figures["ratio"].keys() == {"pay", "invoice", "setfees", "getinfo"}
+    assert figures["turns_cpu_ms"].keys() > {"timers", "profit", "ledger", "channels", "reorg", "setfees"}
+    assert all(figures[name] > 0 for name in ("start_cpu_s", "rss_mb", "turn_cpu_ms", "p99_ratio"))
 
 
 def test_json_is_the_last_line():

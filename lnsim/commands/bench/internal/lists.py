@@ -12,6 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from lnsim.commands.bench import forwards
+from lnsim.commands.bench.fixtures.history import write_segments
 from lnsim.commands.bench.internal import scale
 from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.peers.hub import HUB
@@ -85,7 +86,7 @@ def _fill(path: Path, count: int, first_s: int) -> None:
         ):
             while part := list(islice(rows, ROWS_AT_ONCE)):
                 store.commit([(sql, part)])
-        scale.write_segments(store)
+        write_segments(store)
     finally:
         store.close()
 

@@ -10,7 +10,7 @@ from statistics import median
 
 from lnsim.commands.bench.busy import lacks_postgres
 from lnsim.commands.bench.fixtures.busy_cluster import busy_cluster
-from lnsim.commands.bench.internal.scale import write_segments
+from lnsim.commands.bench.fixtures.history import write_segments
 from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.process.api_client import calls
 from lnsim.stages.cluster.postgres import PostgresServer

@@ -11,6 +11,7 @@ from statistics import median
 from lnsim.commands.bench import forwards
 from lnsim.commands.bench.fixtures import watched_backend
 from lnsim.commands.bench.fixtures.channels import add_stored
+from lnsim.commands.bench.fixtures.history import write_segments
 from lnsim.commands.bench.plan import BenchmarkPlan, Figures
 from lnsim.peers.hub import HUB, NodeUnderTest
 from lnsim.process.api_client import calls
@@ -19,10 +20,7 @@ from lnsim.process.waiting import wait_until
 from lnsim.run.context import RunContext
 from lnsim.run.expectations import EndedEarly
 from lnsim.scenario.workloads import BACKEND
-from node.backend.books.segments import next_segment
-from node.backend.store.bulk import grouped
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
-from node.backend.store.store import Store
 from node.backend.store.tables import FORWARDED, REVOCATION_LOG, EndedForwardRow, Parameters, RevocationLogRow
 from node.channel.model import RevokedHtlc
 from node.channel.onchain.revoked import RevocationLogEntry, encode
@@ -46,7 +44,7 @@ async def unchecked(
     return found
 
 
-async def _start(cluster: NodeUnderTest) -> ChildProcess:
+async def start_watched(cluster: NodeUnderTest) -> ChildProcess:
     """Start the stopped backend with a stall monitor, and wait until it is ready."""
     child = ChildProcess(
         BACKEND, [*watched_backend.ARGV, str(cluster.directory / "backend.yaml")], cluster.directory
@@ -59,7 +57,7 @@ async def _start(cluster: NodeUnderTest) -> ChildProcess:
 async def _restart(context: RunContext) -> tuple[ChildProcess, Figures]:
     """Time a start, then wait for payer, payee and a new block, which follows the start's chain queries."""
     cluster, began_s = forwards.cluster_of(context), time.monotonic()
-    child = await _start(cluster)
+    child = await start_watched(cluster)
     figures = {"start_s": time.monotonic() - began_s, "start_cpu_s": child.usage().cpu_s}
     height = await cluster.mine(1)
 
@@ -98,7 +96,7 @@ async def channels(plan: BenchmarkPlan) -> Figures:
             await cluster.supervisor.stop([BACKEND])
             await add_stored(cluster, there, count - there)
             there = count
-            await _start(cluster)  # what it writes of channels that are new to it
+            await start_watched(cluster)  # what it writes of channels that are new to it
             await cluster.supervisor.stop([BACKEND])
             found[str(count)] = await _with_channels(context, plan.seconds)
 
@@ -189,14 +187,6 @@ def _fill(path: Path, htlcs: int, ended: int) -> float:
         return median(took_s)
     finally:
         store.close()
-
-
-def write_segments(store: Store) -> None:
-    """Sum up planted forwards, which a backend would otherwise do while it is being measured."""
-    after = 0
-    while segment := next_segment(after, store):
-        after, statements = segment
-        store.commit(grouped(statements))
 
 
 def _gone(count: int) -> Iterator[Parameters]:
