@@ -1,5 +1,6 @@
-"""Counts the work of one node in a simulated world, so that no test has to be timed."""
+"""Counts the work of one backend in a simulated world, so that no test has to be timed."""
 
+import asyncio
 import dis
 import sys
 from collections import Counter
@@ -10,13 +11,15 @@ from lnsim.stages.world.loop import GATE
 from lnsim.stages.world.runtime import DISK, WorldRuntime
 
 SOURCE = str(Path(node.__file__).parent)
+FRONTEND = (f"{SOURCE}/frontend", f"{SOURCE}/gossip/queries")  # a process of its own on a large node
 JUMPS_BACK = {number for name, number in dis.opmap.items() if "JUMP_BACKWARD" in name}
 
 
 class WorkMeter:
     """A step is a round of a loop or a call, and counts for the function that makes it. Work inside C is not seen."""
 
-    def __init__(self, citizen) -> None:
+    def __init__(self, citizen, ignored_tasks=()) -> None:
+        self._ignored_tasks, self._is_ignored = ignored_tasks, False
         self.steps = Counter()
         # the most steps of one invocation in one callback of the loop, or in one job of the thread that commits
         self.unbroken = Counter()
@@ -34,6 +37,8 @@ class WorkMeter:
 
     def _end_turn(self):
         for frame, steps in self._of_frames.items():
+            if frame.f_code.co_filename.startswith(FRONTEND):
+                continue
             name = frame.f_code.co_qualname.partition(".<locals>")[0]
             name = name if "." in name else f"{Path(frame.f_code.co_filename).stem}.{name}"
             self.steps[name] += steps
@@ -47,6 +52,10 @@ class WorkMeter:
             return None
         if self._turn != self._loop.turns:
             self._end_turn()
+            task = asyncio.current_task()
+            self._is_ignored = task is not None and task.get_name().endswith(self._ignored_tasks)
+        if self._is_ignored:
+            return None
         if frame.f_code is WorldRuntime._work.__code__:
             self._is_in_thread = frame.f_locals["lane"] != DISK
         counts, last = self._of_frames, frame.f_lasti
