@@ -221,13 +221,19 @@ def pack_for_peer(
     leads to the next peers.
     """
     first = bisect_left(channels, node_id, key=attrgetter("node_id"))
-    ring = [*channels[first : first + MAX_IN_BLOB], *channels[:first]][:MAX_IN_BLOB]
+    ring = [*channels[first : first + MAX_IN_BLOB], *channels[: min(first, MAX_IN_BLOB)]][:MAX_IN_BLOB]
     room = MAX_BLOB_SIZE - SEAL_SIZE
     data = _plain(height, ring, sequence)
     while len(data) > room:
         ring = ring[: len(ring) * room // len(data)]
         data = _plain(height, ring, sequence)
     return seal(secret, data.ljust(room, b"\0"))  # bolt1.peer_storage.our_size
+
+
+def peers_holding(channels: Sequence[ChannelBackup], node_id: NodeId) -> list[NodeId]:
+    """The peers whose blob may change with this peer's channels, if there are more than MAX_IN_BLOB."""
+    first = bisect_left(channels, node_id, key=attrgetter("node_id"))
+    return [node_id, *(channels[index].node_id for index in range(first - MAX_IN_BLOB, first))]
 
 
 def _plain(height: int, channels: Sequence[ChannelBackup], sequence: int) -> bytes:

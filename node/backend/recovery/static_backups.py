@@ -7,7 +7,7 @@ suspect.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from functools import partial
 from itertools import count
 from operator import attrgetter
@@ -20,6 +20,7 @@ from node.backend.store.identity import write_durably
 from node.backend.store.journal import Journal
 from node.backend.store.store import Statements, Store
 from node.backend.store.tables import META
+from node.channel import static_backup
 from node.channel.static_backup import (
     ChannelBackup,
     StaticBackup,
@@ -56,13 +57,12 @@ log = logs.get("static_backup")
 
 
 class _PeerCopy:
-    """Which version of our backup a peer has."""
+    """When, and in which session, a peer last had our backup."""
 
-    __slots__ = ("edition", "sent_s", "session")
+    __slots__ = ("sent_s", "session")
 
     def __init__(self) -> None:
         self.session = ""
-        self.edition = 0
         self.sent_s = float("-inf")
 
 
@@ -112,6 +112,9 @@ class StaticBackupWriter:
         self._failed_s = 0.0
         self._looked_s = 0.0
         self._peers: dict[NodeId, _PeerCopy] = {}
+        self._current = set[NodeId]()  # peers whose copy has the same channels as a new one would
+        self._changed = set[NodeId]()  # peers whose channels differ from the newest backup
+        self._next_changed = set[NodeId]()
         self._rounds = BatchCursor[NodeId](MAX_LOOKED_AT)
         self._runner = BackupCommand()
         self._is_file_read = asyncio.Event()  # or has failed to be
@@ -139,8 +142,7 @@ class StaticBackupWriter:
     @property
     def state(self) -> BackupStatus:
         """The newest backup's channel count, write failure, and number of peers that have it."""
-        current = sum(kept.edition == self._edition for kept in self._peers.values())
-        return {"channels": len(self._channel_backups), "failure": self.failure, "peers": current}
+        return {"channels": len(self._channel_backups), "failure": self.failure, "peers": len(self._current)}
 
     @property
     def newest(self) -> bytes:
@@ -174,6 +176,7 @@ class StaticBackupWriter:
                 self._known[channel_id] = now = each if known is None else merged(each, known)
                 if now != known:
                     self._is_new = True
+                    self._changed.add(now.node_id)
                     self._journal.wake()
 
     def _collect(self) -> None:
@@ -189,14 +192,23 @@ class StaticBackupWriter:
             # with no channels at the start nothing is written: a copy elsewhere may have some
             self._next = tuple(sorted(self._known.values(), key=attrgetter("node_id", "key_index")))
             self._next_edition = self.sequence.next(self._height())
-            self._is_new = False
+            self._is_new, self._next_changed, self._changed = False, self._changed, set()
 
     def look(self) -> None:
         """After each commit: the state collected before it is durable, and becomes the next backup."""
         if self._next is not None:
             self._channel_backups, self._next, self._backup_height = self._next, None, self._height()
             self._edition = self._next_edition
+            self._outdate_copies(self._next_changed)
             self._start()
+
+    def _outdate_copies(self, changed: Collection[NodeId]) -> None:
+        """A peer's blob holds a few hundred channels, so on a large node a change concerns few of them."""
+        if 0 < len(changed) * static_backup.MAX_IN_BLOB < len(self._channel_backups):
+            for node_id in changed:
+                self._current.difference_update(static_backup.peers_holding(self._channel_backups, node_id))
+        else:
+            self._current.clear()
 
     def _look_at(self, channel_ids: Iterable[ChannelId]) -> None:
         """Update these channels' entries; few of 50,000 change per commit. A live one is never dropped."""
@@ -205,7 +217,9 @@ class StaticBackupWriter:
             now = None if record is None else self._backup_of(record) or known
             if now is not None:
                 self._known[channel_id] = now = now if known is None else merged(known, now)
-            self._is_new |= now != known
+            if now != known:
+                self._is_new = True
+                self._changed.update(each.node_id for each in (now, known) if each is not None)
 
     def _backup_of(self, record: ChannelRecord) -> ChannelBackup | None:
         return backup_of(record.channel, record.key_index, self._address_of(record.node_id))
@@ -229,6 +243,7 @@ class StaticBackupWriter:
         """The database has turned out stale: number the backups anew, above this one."""
         self.sequence.reset(sequence)
         self._is_new |= bool(self._known)
+        self._changed.update(self._channels.by_peer)
 
     def pause(self) -> None:
         """Pause the command. The file did not show that the database is stale, so it may be as old."""
@@ -372,6 +387,7 @@ class StaticBackupWriter:
                 sent += 1
         for node_id in self._peers.keys() - self._channels.by_peer.keys():
             del self._peers[node_id]
+            self._current.discard(node_id)
 
     def _lacks(self, session: Session, now_s: float) -> bool:
         if now_s < session.since_s + ANSWER_S or not self._channel_backups:
@@ -381,13 +397,14 @@ class StaticBackupWriter:
         if not session.features.supports(Feature.OPTION_PROVIDE_STORAGE):
             return False
         kept = self._peers.setdefault(session.node_id, _PeerCopy())
-        is_current = (kept.session, kept.edition) == (session.name, self._edition)
+        is_current = kept.session == session.name and session.node_id in self._current
         return not is_current and now_s >= kept.sent_s + PEER_PAUSE_S
 
     def _has(self, session: Session) -> _PeerCopy:
         """Record that the peer has our current backup."""
         kept = self._peers.setdefault(session.node_id, _PeerCopy())
-        kept.session, kept.edition = session.name, self._edition
+        kept.session = session.name
+        self._current.add(session.node_id)
         return kept
 
     def brought(self, session: Session, backup: StaticBackup, blob: bytes) -> None:

@@ -70,3 +70,28 @@ async def test_a_stranger_that_names_a_lost_channel_does_not_prevent_its_recover
     await rig.bench.settle()
     await rig.ask("recover", source=str(kept))
     assert rig.bench.backend.channels.by_id[channel.channel_id].channel.is_recovered
+
+
+async def test_an_open_or_a_close_is_sent_only_to_the_peers_whose_blob_it_may_change(rig, monkeypatch):
+    monkeypatch.setattr("node.channel.static_backup.MAX_IN_BLOB", 2)
+    *peers, newest = [rig.alice, rig.bob, *[await rig.peer(name) for name in ("carol", "dave", "erin")]]
+
+    async def check_blobs(holders):
+        """Returns how many were sent."""
+        await elapse(rig, 70)
+        ring, count = sorted(peer.node_id for peer in holders), 0
+        for peer in peers:
+            blobs = [message.blob for message in peer.heard if isinstance(message, bolt1.PeerStorage)]
+            held = rig.bench.backend.recovery.unsealed(blobs[-1]).channels
+            assert [each.node_id for each in held] == (2 * ring)[ring.index(peer.node_id) :][:2]
+            count += len(blobs)
+        return count
+
+    for peer in peers:
+        await rig.bench.open_from(peer)
+    before = await check_blobs(peers)
+    await rig.bench.open_from(newest)
+    assert await check_blobs([*peers, newest]) == before + 2
+    await rig.ask("close", channel_id=rig.id_of(newest))
+    await rig.blocks(7)
+    assert await check_blobs(peers) == before + 4
