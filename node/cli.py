@@ -32,6 +32,7 @@ from node.runtime import gc_freeze, logs, seed_file
 from node.runtime.diagnosis.host import HostMonitor
 from node.runtime.extras import install_line
 from node.runtime.files import cap_by_file_limit, raise_file_limit, share_with_group
+from node.runtime.pauses import PauseMonitor
 from node.runtime.release import release
 from node.runtime.runtime import SystemRuntime
 from node.runtime.watchdog import feed_watchdog
@@ -52,6 +53,9 @@ WRONG_CONFIGURATION = REFUSED
 FAILED = 1
 # How long the loop may hold the GIL from a thread that has just finished an fsync, which every message waits for.
 SWITCH_INTERVAL_S = 0.0005
+PAUSES = PauseMonitor()  # of this process
+
+Beside = Callable[[], Coroutine[None, None, None]] | None  # a task of a benchmark, on the same loop
 # These start without the operators' commands, which take a third of a second to load.
 SELF_CONTAINED = ("backend", "frontend", "standalone", "check-config", "version")
 
@@ -148,11 +152,12 @@ def run_backend(
     *,
     standby: bool = False,
     accept_older: bool = False,
+    beside: Beside = None,
 ) -> None:
     """Run a backend in this process until it is told to stop; `store` opens its database, in a simulation."""
     logs.configure(settings.log, process="backend")
     seed_file.hold(settings.directory / "seed")
-    has_handed_over = _run(partial(_backend, settings, store, standby, accept_older))
+    has_handed_over = _run(partial(_backend, settings, store, standby, accept_older), beside=beside)
     while has_handed_over:  # on a new loop, so that nothing of the former leader runs on
         gc_freeze.thaw_gc()
         has_handed_over = _run(partial(_backend, settings, store, True, False, is_announced=True))
@@ -288,7 +293,7 @@ def __getattr__(name: str) -> typer.Typer:
 Work = Callable[[SystemRuntime, asyncio.Event], Awaitable[T]]
 
 
-def _run(work: Work[T], *, is_steady: bool = True) -> T:
+def _run(work: Work[T], *, is_steady: bool = True, beside: Beside = None) -> T:
     """Run until SIGTERM or SIGINT; a task that fails takes the process with it, so that a supervisor restarts it."""
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     raise_file_limit()
@@ -299,10 +304,10 @@ def _run(work: Work[T], *, is_steady: bool = True) -> T:
     except ImportError:
         runner = asyncio.Runner()
     with runner:
-        return runner.run(_supervise(work, is_steady=is_steady))
+        return runner.run(_supervise(work, is_steady=is_steady, beside=beside))
 
 
-async def _supervise(work: Work[T], *, is_steady: bool) -> T:
+async def _supervise(work: Work[T], *, is_steady: bool, beside: Beside = None) -> T:
     stop = asyncio.Event()
     failures: list[BaseException] = []
 
@@ -317,6 +322,9 @@ async def _supervise(work: Work[T], *, is_steady: bool) -> T:
         loop.add_signal_handler(number, stop.set)
     runtime = SystemRuntime(failed, is_steady=is_steady)
     runtime.spawn(feed_watchdog(is_alive=lambda: runtime.is_alive()), "watchdog")  # noqa: PLW0108 - it is replaced
+    runtime.spawn(PAUSES.run(), "pauses")
+    if beside is not None:
+        runtime.spawn(beside(), "benchmark")
     result = await work(runtime, stop)
     if failures:
         if isinstance(failures[0], Refused):  # an error that the operator can fix needs no traceback
@@ -327,6 +335,7 @@ async def _supervise(work: Work[T], *, is_steady: bool) -> T:
 
 def _announce(**facts: object) -> None:
     gc_freeze.freeze_gc()
+    PAUSES.begin()
     logs.announce(**facts)
 
 
@@ -530,7 +539,7 @@ async def _start_admin_listener(
     if address:
         from node.membership.files import scrape_targets
         from node.runtime.http.admin import admin
-        from node.runtime.metrics import registry
+        from node.runtime.metrics import longest_pause, registry
 
         def unready_reasons() -> list[str]:
             return (
@@ -543,7 +552,10 @@ async def _start_admin_listener(
             admin(
                 address,
                 unready_reasons,
-                registry(lambda: chain.from_iterable(gather() for _, gather in parts)),
+                registry(
+                    lambda: chain.from_iterable(gather() for _, gather in parts),
+                    lambda: iter([longest_pause(PAUSES.longest_s)]),
+                ),
                 check,
                 partial(scrape_targets, cluster.path) if cluster and cluster.is_managed else None,
             )

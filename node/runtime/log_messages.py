@@ -31,6 +31,7 @@ MESSAGES = {
     "splice_aborted": "A splice was given up before we signed it.",
     "splice_signed": "We have signed a splice, so it may confirm.",
     "local_socket_off": "The API's local socket could not be opened; settings that run a program cannot be changed while this backend runs.",
+    "long_pause": "The event loop stood still; `cause` names the functions that held it.",
     "lsp_not_spliced": "A client's channel could not be grown by a splice; one is opened unless that is pending.",
     "forged_spend": "A bitcoind reported an unconfirmed close that we never signed; it is ignored.",
     "block_unreadable": "A block could not be read from bitcoind and will be retried.",

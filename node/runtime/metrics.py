@@ -44,6 +44,12 @@ def certificate_expiry(expires_s: float) -> Metric:
     return gauge("lnnode_certificate_expiry_timestamp_seconds", about, expires_s)
 
 
+def longest_pause(seconds: float) -> Metric:
+    return gauge(
+        "lnnode_longest_pause_seconds", "longest stall of the event loop in the last minute", seconds
+    )
+
+
 def counter(name: str, about: str, value: float) -> Metric:
     return CounterMetricFamily(name, about, float(value))
 

@@ -17,7 +17,7 @@ from node.config.tower import TowerConfig
 from node.frontend import metrics as frontend_metrics
 from node.frontend.frontend import Frontend
 from node.runtime import logs
-from node.runtime.metrics import certificate_expiry
+from node.runtime.metrics import certificate_expiry, longest_pause
 from node.tower.tower import Tower
 from tor import status
 from tor.config import BackendApiConfig, Config
@@ -41,7 +41,7 @@ def metrics(backend) -> str:
     keeper = LntorServer(Config(backend=BackendApiConfig(api="unix:/api.sock")), Path())
     keeper.follower = RosterFollower(MembershipClient(Path()), keeper.config.service)
     backend_rows = _declared(Path(backend_metrics.__file__)) | _rows(backend_metrics.gather(backend))
-    with_tls = _rows([certificate_expiry(0)])
+    with_tls = _rows([certificate_expiry(0), longest_pause(0)])
     backend_rows |= with_tls
     head = ("Metric", "Type", "Labels", "Description")
     return page(

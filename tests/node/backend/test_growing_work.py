@@ -14,7 +14,7 @@ GROWTH = (LARGE - SMALL) // 2  # steps: half of the channels are online
 BATCH = 8
 
 NOT_MADE = {
-    *("stop", "drain", "undrain"),  # they end the run
+    *("stop", "switchover", "drain", "undrain"),  # they end the run
     *("token", "revoketoken", "remove", "renew", "rotate_ca"),  # need a cluster's CA
     # need a state that the run does not reach
     *("bumpopen", "fundpsbt", "abandonchannel", "answeropen", "answerforward", "lsp_invoice"),
