@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from node.bitcoin import transaction
 from node.bitcoin.scripts import PAY_TO_ANCHOR, anchor, p2wsh
 from node.channel import events, views
+from node.channel.deadlines import MAX_EXPIRY_BLOCKS
 from node.channel.effects import (
     ChannelFullyClosed,
     Effect,
@@ -289,7 +290,8 @@ def is_resolved(ch: Channel, spent: FundingSpend, ours: Collection[ClaimableOutp
     heights = [spent.height, *spent.outputs.values(), *(height for pair in second for height in pair)]
     # wait for the expiry of received HTLCs and of unresolved offered ones: a preimage may still come
     waiting = (*ch.received.values(), *(ch.offered[htlc_id] for htlc_id in _undecided_htlc_ids(ch)))
-    expiry = max((htlc.cltv_expiry for htlc in waiting), default=0)
+    # the peer can commit any expiry, but we refuse what is further ahead
+    expiry = min(max((htlc.cltv_expiry for htlc in waiting), default=0), spent.height + 2 * MAX_EXPIRY_BLOCKS)
     calm_blocks = ch.height - max(*heights, expiry) + 1
     txid = spent.txid
     taken = {(txid, index) for index in spent.outputs}

@@ -552,3 +552,49 @@ def test_a_peer_with_few_slots_has_them_all_for_the_parts_of_a_payment(slots, un
     while limits.free_slots(pair.alice.channel) and not limits.reserved_below_msat(pair.alice.channel):
         pair.add(pair.alice, 1_000_000)
     assert len(pair.alice.channel.offered) == unreserved
+
+
+@pytest.mark.parametrize("channel_type", [ANCHORS, STATIC], ids=["anchors", "static_remotekey"])
+def test_htlcs_around_the_dust_limit_are_charged_for_exactly_if_they_have_an_output(channel_type):
+    pair = Pair().ready(channel_type, alice=params("alice", dust_limit_sat=546))
+    for end in pair.ends:
+        for local in (True, False):
+            for more_msat in (-1, 0, 999):
+                pair.add(end, views.dust(end.channel, local=local).offered_msat + more_msat)
+    pair.settle()
+    for end in pair.ends:
+        outputs = parse(published(end.channel, end.keys)).outputs
+        assert end.channel.local_view.untrimmed_count == len(outputs) - (4 if channel_type.anchors else 2)
+
+
+def test_without_a_reserve_no_feerate_takes_what_the_anchors_need():
+    pair = Pair().ready(push_msat=985_000_000)
+    alice, bob = pair.ends
+    alice.channel = replace(alice.channel, remote=replace(alice.channel.remote, channel_reserve_sat=0))
+    bob.channel = replace(bob.channel, local=replace(bob.channel.local, channel_reserve_sat=0))
+    for feerate_per_kw in range(10_000, 14_000, 250):
+        alice.do(ProposeFeerate(feerate_per_kw))
+        pair.settle()
+    assert_agree(pair)
+    assert (
+        10_000 < opener_cost_sat(alice.channel.form, alice.channel.local_commit.feerate_per_kw, 0) <= 15_000
+    )
+
+
+def test_a_fulfill_before_the_htlc_is_committed_settles_nothing():
+    pair = Pair().ready()
+    pair.add(pair.alice)
+    pair.alice.do(SignCommitment())
+    faults(pair, bolt2.UpdateFulfillHtlc(pair.alice.channel.channel_id, 0, preimage(1)), at="alice")
+    assert not pair.alice.told(fx.HtlcFulfilled)
+
+
+@pytest.mark.parametrize("count", [1, 30])
+def test_htlcs_that_cross_the_openers_last_one_close_nothing(count):
+    pair = Pair().ready()
+    pair.add(pair.alice, limits.spendable_msat(pair.alice.channel, pair.alice.policy))
+    for seed in range(count):
+        pair.add(pair.bob, 1_000_000, seed)
+    pair.settle()
+    assert_agree(pair)
+    assert all(end.channel.is_usable for end in pair.ends)

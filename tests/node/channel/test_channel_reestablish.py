@@ -2,10 +2,11 @@
 
 import msgspec
 import pytest
-from channel_pair import ANCHORS, HEIGHT, STATIC, End, Pair, assert_agree, preimage
+from channel_pair import ANCHORS, HEIGHT, ONION, STATIC, End, Pair, assert_agree, preimage
 
 from node.channel import effects as fx
 from node.channel.events import (
+    Add,
     DatabaseRestored,
     Fail,
     Fulfill,
@@ -569,3 +570,16 @@ def test_a_retransmitted_update_is_not_charged_for_the_htlcs_that_crossed_it(upd
     assert len(alice.sent(bolt2.UpdateAddHtlc if update == "htlc" else bolt2.UpdateFee)) == 2
     assert [end.channel.phase for end in pair.ends] == [ChannelLifecycle.NORMAL] * 2
     assert_agree(pair)
+
+
+def test_a_blinded_htlc_keeps_its_path_key_over_restarts():
+    pair = Pair().ready()
+    alice, bob = pair.ends
+    alice.do(Add(9, 1_000_000, bytes(32), HEIGHT + 100, ONION, alice.node_id))
+    alice.do(SignCommitment())
+    pair.disconnect()
+    alice.restart()
+    pair.reconnect()
+    pair.settle()
+    bob.restart()
+    assert [each.htlc.path_key for each in bob.told(fx.HtlcLockedIn)] == [alice.node_id] * 2

@@ -8,7 +8,9 @@ from node.channel import effects as fx
 from node.channel import events as ev
 from node.channel.model import ZERO_CONF_BLOCKS, ChannelLifecycle
 from node.channel.opening import output_script
+from node.channel.step import step
 from node.wire import bolt1, bolt2, codec
+from node.wire.bolt7 import AnnouncementSignatures
 from node.wire.features import ChannelType
 
 ZERO_CONF = ChannelType(anchors=True, scid_alias=True, zero_conf=True)
@@ -131,3 +133,17 @@ def test_a_coinbase_funding_is_not_used_until_it_is_mature():
     bob = opened().bob
     bob.do(ev.FundingConfirmed(HEIGHT + 1, 0, output_script(bob.channel), bob.channel.funding_sat))
     assert not bob.channel.is_usable
+
+
+def test_blocks_at_each_step_of_the_open_and_premature_announcement_signatures_do_no_harm():
+    pair = Trusting("bob").open(replace(ZERO_CONF, scid_alias=False), announce=True)
+    alice = pair.alice
+    building = replace(alice.channel, phase=ChannelLifecycle.FUNDING_TX, minimum_depth=0)
+    assert step(building, ev.NewBlock(HEIGHT + 1), alice.keys, alice.policy)[1] == ()
+    while senders := [end for end in pair.ends if end.outbox]:
+        pair.deliver(senders[0])
+        for end in pair.ends:
+            end.do(ev.NewBlock(HEIGHT + len(pair.transcript)))
+    alice.do(ev.MessageReceived(AnnouncementSignatures(alice.channel.channel_id, 7, bytes(64), bytes(64))))
+    assert alice.channel.is_usable
+    assert not alice.told(fx.AnnounceChannel)

@@ -3,6 +3,7 @@
 import random
 from itertools import pairwise
 
+import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -18,6 +19,7 @@ from node.pathfinding.routes import (
     LocalChannel,
     PathHop,
     RouteRequest,
+    direct_route,
     fee_msat,
     find_routes,
     finding_routes,
@@ -406,3 +408,30 @@ def test_parts_follow_the_sizes_of_channels(net):
     smaller, larger = sorted(route[-1].amount_msat for route in routes)
     assert smaller + larger == 10**9
     assert smaller <= 400_000_000 < larger <= 700_000_000
+
+
+def test_the_largest_fees_and_a_channels_whole_capacity_overflow_nothing(diamond):
+    diamond.terms("B", "C", timestamp=2, base_msat=0xFFFF_FFFF, ppm=0xFFFF_FFFF)
+    assert passes_d(diamond.find(diamond.request("C", 4_999_999, "B", "D")), diamond)
+    whole_msat = 1_000 * diamond.graph.channels[diamond.scids["BC"]].capacity_sat
+    diamond.terms("B", "C", timestamp=3, base_msat=0, ppm=0, maximum_msat=whole_msat)
+    request = diamond.request("C", whole_msat, "B")
+    rich = tuple(replace(each, spendable_msat=2 * whole_msat) for each in request.channels)
+    with np.errstate(divide="raise", invalid="raise"):
+        assert (
+            sum(route[-1].amount_msat for route in diamond.find(replace(request, channels=rich)))
+            == whole_msat
+        )
+
+
+def test_a_direct_payment_keeps_to_the_limit_on_its_expiry(diamond):
+    request = replace(diamond.request("B", 1_000, "B"), final_expiry_delta=100, max_expiry_delta=99)
+    assert (direct_route(request), diamond.find(request)) == (None, ())
+
+
+def test_a_channel_that_was_disabled_both_ways_at_the_start_comes_back(diamond):
+    for ends in ("BC", "CB"):
+        diamond.terms(*ends, timestamp=2, disabled=True)
+    topology = RoutingGraph(diamond.graph)
+    topology.apply(ChannelUpdated(diamond.terms("B", "C", timestamp=3)))
+    assert topology.enabled[list(topology.edges_of(diamond.scids["BC"]))].sum() == 1

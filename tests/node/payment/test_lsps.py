@@ -58,3 +58,8 @@ def test_any_parameters_are_taken_or_get_an_error_that_can_be_sent(params, kind)
         answer = rpc.error(1, refusal)
     response = rpc.parse(answer)
     assert response.result or response.error.code == rpc.LspsErrorCode.INVALID_PARAMS
+
+
+def test_times_before_1970_and_at_the_ends_of_the_calendar_are_read():
+    texts = ("0001-01-01T00:00:00+23:59", "1969-12-31T23:59:59.000Z", "9999-12-31T23:59:59-23:59")
+    assert [rpc.time_of(text) > 0 for text in texts] == [False, False, True]

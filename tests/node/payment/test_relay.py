@@ -196,6 +196,10 @@ class TestFinal:
     def test_goes_to_the_receiver(self):  # bolt4.codes.place
         assert decided(self.htlc, self.payload, next_onion=None) == FinalHopDecision(self.payload, SHARED)
 
+    def test_more_than_the_onion_says_is_taken_so_no_relay_can_probe_for_the_payee(self):
+        more = replace(self.htlc, amount_msat=1_001, cltv_expiry=HEIGHT + 19)
+        assert decided(more, self.payload, next_onion=None) == FinalHopDecision(self.payload, SHARED)
+
     def test_a_short_amount_gives_final_incorrect_htlc_amount(self):  # bolt4.final.amount
         short = replace(self.htlc, amount_msat=999)
         assert said(decided(short, self.payload, next_onion=None)) == bolt4.FinalIncorrectHtlcAmount(999)

@@ -407,3 +407,10 @@ def test_never_more_than_the_amount_and_one_report(data):  # bolt4.parts.no_more
                     entropy=bytes((serial,)) * 32,
                 )
         payment, effects = run(payment, event)
+
+
+def test_a_payment_that_times_out_during_a_restart_ends_with_its_last_part():
+    payment, _ = run(PAYMENT, StartPayment(0.0), found(path()), StartPayment(1e6))
+    assert fails(payment, LocalRefusal("x"), now_s=1e6)[1] == (
+        ReportResult(FailedResult("timed out (last: x)")),
+    )

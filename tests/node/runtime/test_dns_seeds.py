@@ -3,6 +3,7 @@
 import random
 
 import dns.rcode
+import dns.rrset
 import pytest
 from dns_seed import DOMAIN, DnsSeed, label_of
 from gossip_pen import Pen
@@ -78,3 +79,15 @@ async def test_the_resolver_only_finds_the_seeds_own_server():
         resolver.nodes.clear()
         with pytest.raises(Refused, match="does not resolve"):
             await ask(client)
+
+
+async def test_answers_of_other_types_are_skipped():
+    class Mixed(DnsSeed):
+        def _reply(self, raw, transport):
+            reply = super()._reply(raw, transport)
+            reply.answer.insert(0, dns.rrset.from_text(reply.question[0].name, 60, "IN", "TXT", "hello"))
+            return reply
+
+    nodes = listed(2)
+    async with Mixed({label_of(node_id): address for node_id, address in nodes.items()}) as seed:
+        assert await ask(SeedClient(seed.address)) == nodes

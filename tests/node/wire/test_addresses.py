@@ -80,3 +80,8 @@ def test_port_zero_is_refused():  # bolt7.node_announcement.port
 @pytest.mark.parametrize("address", ["10.0.0.1:9735", "[fe80::1]:9735", "peer.example:9735", "8.8.4.4:0"])
 def test_no_peer_is_told_an_address_that_is_not_public(address: str):  # bolt1.init.our_view
     assert public_descriptor(address) is None
+
+
+def test_a_host_name_of_255_bytes_hides_no_other_address():
+    name = ".".join(["a" * 63] * 4).encode()
+    assert decode_addresses(encoded(ALL[0]) + b"\x05\xff" + name + b"\x26\x07")[0] == ALL[0]

@@ -178,3 +178,11 @@ async def test_a_log_without_a_checksum_is_compared_with_the_accounts(rig, name,
     await rig.restart()
     await elapse(rig, 100)
     assert ("revocation_log_gap" in await alarm_codes(rig)) == bool(erased)
+
+
+@embedded_only
+async def test_no_open_takes_the_funding_output_of_an_open_channel(rig):
+    await rig.bench.open_from(rig.alice)
+    channel = rig.channel(rig.alice)
+    await name_outpoint(rig, rig.bob, *channel.funding.outpoint)
+    assert [record.channel for record in rig.bench.backend.channels.by_id.values()] == [channel]

@@ -126,3 +126,15 @@ async def test_what_was_given_up_is_written_down_once_and_never_as_earned(bench,
     (day,) = await road.ask("days")
     assert (day["not_forwarded"], day["forwarded"]) == (1, 0)
     road.alice.pump = pump
+
+
+async def test_a_forward_with_the_hash_of_our_invoice_gets_no_preimage_on_chain(road):
+    secret = b"of our invoice".ljust(32)
+    await road.ask("invoice", amount_msat=500_000_000, preimage=secret.hex())
+    await road.forward(secret)
+    await road.ask("forceclose", channel_id=road.channel(road.alice).channel_id.hex())
+    await road.mine(1)
+    await road.bench.drop()
+    await road.bench.start()
+    await road.mine(1)
+    assert road.channel(road.alice).received[0].resolution is None

@@ -797,3 +797,16 @@ def test_a_forward_that_has_timed_out_waits_for_no_peer_after_an_outage():
     pair.disconnect()
     pair.alice.do(NewBlock(HEIGHT + 60, follows_outage=True))
     assert pair.alice.channel.phase is ChannelLifecycle.FORCE_CLOSED
+
+
+@BOTH
+def test_a_close_to_taproot_pays_for_its_size_and_an_empty_script_is_refused(features):
+    pair = Pair(features=features).ready()
+    assert "standard" in refusal(pair.bob, bolt2.Shutdown(pair.bob.channel.channel_id, b""))
+    pair = Pair(features=features).ready()
+    for end in pair.ends:
+        end.do(StartMutualClose(5, b"\x51\x20" + end.node_id[1:], FEERATES))
+    pair.settle()
+    tx = closes(pair.alice)[-1]
+    paid_sat = 1_000_000 - sum(assert_valid(pair, tx).values())
+    assert paid_sat >= transaction.weight(tx) * FEERATES.preferred_per_kw // 1_000

@@ -465,3 +465,91 @@ def test_nothing_is_entrusted_to_a_commitment_that_no_block_would_take():
     pair.add(pair.alice, 20_000_000)
     pair.settle()
     assert not pair.bob.told(fx.HtlcLockedIn)[0].htlc.must_fail, "an anchor brings the rest"
+
+
+@TYPES
+def test_a_preimage_is_read_from_a_commitment_that_alone_has_the_htlc(kind):
+    """Bob fails it and has it signed out of Alice's commitment, but never revokes his own."""
+    pair = Pair().ready(kind)
+    alice, bob = pair.ends
+    (htlc_id,) = pending(pair, 20_000_000)
+    kept = bob.channel
+    pair.fail(bob, htlc_id)
+    bob.do(ev.SignCommitment())
+    while bob.outbox:
+        pair.deliver(bob)
+    alice.do(ev.SignCommitment())
+    bob.channel = kept
+    pair.fulfill(bob, htlc_id)
+    for end in pair.ends:
+        confirm(end, published(kept, bob.keys))
+    spent_by(alice, take(bob, ["htlc_success"]), CLOSED_AT + 1)
+    alice.do(ev.NewBlock(CLOSED_AT + 20))
+    assert (len(alice.told(fx.HtlcFulfilled)), alice.told(fx.HtlcFailed)) == (1, [])
+
+
+def test_twins_of_which_a_revoked_commitment_has_one_are_both_failed_upstream():
+    pair = Pair().ready(ANCHORS)
+    twins = pending(pair, 20_000_000)
+    revoked = published(pair.bob.channel, pair.bob.keys)
+    twins += pending(pair, 20_000_000)
+    confirm(pair.alice, revoked)
+    spent_by(pair.alice, take(pair.alice), CLOSED_AT + 1)
+    pair.alice.do(ev.NewBlock(CLOSED_AT + 10))
+    assert sorted(each.htlc_id for each in pair.alice.told(fx.HtlcFailed)) == twins
+
+
+def test_an_htlc_with_a_large_id_is_punished_like_any():
+    pair = Pair().ready(ANCHORS)
+    pair.alice.channel = replace(pair.alice.channel, next_offered_id=1 << 40)
+    pair.bob.channel = replace(pair.bob.channel, next_received_id=1 << 40)
+    (htlc_id,) = pending(pair, 20_000_000)
+    revoked = published(pair.bob.channel, pair.bob.keys)
+    pair.fail(pair.bob, htlc_id)
+    pair.settle()
+    confirm(pair.alice, revoked)
+    assert 20_000 in [claim.sat for claim in claims(pair.alice.channel, pair.alice.keys)]
+
+
+def test_the_peers_timeout_is_not_taken_for_our_htlc_success():
+    pair = Pair().ready(ANCHORS)
+    alice, bob = pair.ends
+    pair.fulfill(bob, *pending(pair, 20_000_000))
+    for end in pair.ends:
+        confirm(end, published(bob.channel, bob.keys))
+    spent_by(bob, take(alice, ["timeout"]), HEIGHT + 201)
+    assert whats(bob) == ["to_local"]
+
+
+def test_a_preimage_is_claimed_on_the_commitment_that_a_reorg_brings():
+    pair = Pair().ready(ANCHORS)
+    alice, bob = pair.ends
+    (htlc_id,) = pending(pair, 20_000_000)
+    confirm(bob, published(bob.channel, bob.keys))
+    pair.fulfill(bob, htlc_id)
+    confirm(bob, published(alice.channel, alice.keys))
+    assert whats(bob) == ["success", "to_remote"]
+
+
+def test_a_failed_htlc_that_expires_in_centuries_does_not_keep_a_closed_channel():
+    pair = Pair().ready(ANCHORS)
+    alice, bob = pair.ends
+    alice.channel = replace(alice.channel, height=400_000_000)
+    htlc_id = pair.add(alice, expiry=400_000_100)
+    pair.settle()
+    pair.fail(bob, htlc_id)
+    confirm(bob, published(alice.channel, alice.keys))
+    spent_by(bob, take(bob), CLOSED_AT + 1)
+    bob.do(ev.NewBlock(CLOSED_AT + 5_000))
+    assert bob.channel.phase is ChannelLifecycle.CLOSED
+
+
+def test_a_claim_beside_inputs_without_a_witness_shows_its_preimage():
+    pair = Pair().ready(ANCHORS)
+    alice, bob = pair.ends
+    pair.fulfill(bob, *pending(pair, 20_000_000))
+    for end in pair.ends:
+        confirm(end, published(alice.channel, alice.keys))
+    tx = take(bob, ["success"])
+    spent_by(alice, replace(tx, inputs=(TxIn(bytes(32), 0), *tx.inputs)), CLOSED_AT + 1)
+    assert alice.told(fx.HtlcFulfilled)

@@ -8,7 +8,7 @@ from splice_pair import COMMAND, SPLICING, SplicePair, confirm
 from node.bitcoin.transaction import txid_of
 from node.channel import effects as fx
 from node.channel import events as ev
-from node.channel import limits
+from node.channel import fundings, limits
 from node.channel.model import NEVER_SPLICED, ChannelLifecycle, decode
 from node.wire import bolt1, bolt2, bolt7
 
@@ -555,3 +555,15 @@ def test_a_request_at_a_bad_time_is_refused():
     assert "at least 1041" in pair.start(pair.alice, 1_000, 1_040, is_rbf=True)[0].error
     pair.disconnect()
     assert "offline" in pair.start(pair.alice, 1_000, 2_000, is_rbf=True)[0].error
+
+
+@pytest.mark.parametrize("amount_sat", [100_000, -100_000])
+def test_a_splice_keeps_the_millisatoshis_of_both_balances(amount_sat):
+    pair = SplicePair()
+    htlc_id = pair.add(pair.alice, 1_234_567)
+    pair.settle()
+    pair.fulfill(pair.bob, htlc_id)
+    pair.settle()
+    pair.splice(pair.alice, amount_sat)
+    spliced = [each for end in pair.ends for each in fundings.on_candidates(end.channel)]
+    assert [each.local_msat % 1_000 for each in spliced] == [433, 567]

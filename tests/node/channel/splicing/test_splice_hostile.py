@@ -1,7 +1,7 @@
 """A peer that breaks the rules of splicing gets tx_abort or a warning, and the channel goes on."""
 
 import pytest
-from channel_pair import HEIGHT, ONION, funding_tx, params
+from channel_pair import HEIGHT, ONION, ZERO_FEE, funding_tx, params
 from msgspec.structs import replace
 from splice_pair import ADDRESS, SPLICING, SplicePair
 
@@ -466,3 +466,13 @@ def test_channel_reestablish_after_tx_abort_on_the_same_connection():
     assert_warned(pair.alice.get(again), "unexpected")
     pair.bounce()
     pair.assert_healthy()
+
+
+def test_the_peer_keeps_a_reserve_in_a_zero_fee_channel_where_we_have_nothing():
+    pair = SplicePair(ZERO_FEE, replace(SPLICING, zero_fee=True), push_msat=0, feerate_per_kw=0)
+    pair.start(pair.alice, -100_000)
+    pair.until(pair.alice, bolt2.SpliceInit)
+    pair.alter(pair.alice, funding_contribution_satoshis=-1_000_000)
+    pair.settle()
+    assert pair.bob.sent(bolt2.TxAbort)
+    assert not pair.bob.sent(bolt2.SpliceAck)
