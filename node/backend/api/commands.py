@@ -62,6 +62,8 @@ SUBJECTS: tuple[type[Handlers], ...] = (
     WalletHandlers,
 )
 HANDLERS = {name: subject for subject in SUBJECTS for name in vars(subject) if not name.startswith("_")}
+# Arguments that reach a text column; `node_id` may end in an address. All other text is stored as bytes.
+STORED_AS_TEXT = ("label", "key", "address", "node_id", "name")
 READS = calls_with(Permission.READ)
 
 
@@ -74,6 +76,9 @@ class Commands(Calls, Dispatcher):
 
     async def call(self, name: str, /, **arguments: Any) -> Any:
         """A handler gets every argument: the declaration has the defaults."""
+        for field in STORED_AS_TEXT:
+            if isinstance(text := arguments.get(field), str):
+                self._node.store.check_text(field, text)
         handler = getattr(HANDLERS[name](self._node, self._payer), name)
         return await handler(**CALLS[name].defaults | arguments)
 

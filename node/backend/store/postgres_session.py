@@ -1,5 +1,6 @@
 """Sets up and checks each new PostgreSQL connection, which may reach another server than the last."""
 
+import codecs
 from collections.abc import Callable
 from contextlib import closing
 
@@ -26,6 +27,10 @@ FSYNC_OFF = StartProblem("database: fsync is off", "set fsync = on in postgresql
 POOLED = StartProblem(
     "database: is reached through a connection pooler such as PgBouncer, which breaks the leader's lease",
     "name the PostgreSQL server itself in `database`",
+)
+NOT_UTF8 = StartProblem(
+    "database: its encoding is not UTF8, so it cannot store every label or name",
+    "create it with `CREATE DATABASE lnnode ENCODING UTF8 TEMPLATE template0`",
 )
 
 
@@ -56,10 +61,24 @@ def is_pooled(db: PostgresConnection) -> bool:
     return db.execute("SELECT pg_backend_pid()").fetchone() != (db.info.backend_pid,)
 
 
+def codec_of(db: PostgresConnection) -> str:
+    """Python's codec for the text that the database can store. SQL_ASCII stores any bytes."""
+    name = db.info.parameter_status("server_encoding") or "UTF8"
+    try:
+        return codecs.lookup("UTF8" if name == "SQL_ASCII" else name.replace("WIN", "cp")).name
+    except LookupError:
+        return "ascii"
+
+
+def is_new_and_not_utf8(db: PostgresConnection) -> bool:
+    """A node that exists has to start, and refuses the text that does not fit."""
+    return codec_of(db) != "utf-8" and db.execute("SELECT to_regclass('lease')").fetchone() == (None,)
+
+
 def server_problems(db: PostgresConnection) -> list[StartProblem]:
     """Why no node may be created on this server. Raises psycopg's errors."""
     is_fsync_off = db.execute("SHOW fsync").fetchone() != ("on",)
-    return [FSYNC_OFF] * is_fsync_off + [POOLED] * is_pooled(db)
+    return [FSYNC_OFF] * is_fsync_off + [POOLED] * is_pooled(db) + [NOT_UTF8] * is_new_and_not_utf8(db)
 
 
 def database_problems(url: str) -> list[StartProblem]:

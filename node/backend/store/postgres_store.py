@@ -13,7 +13,15 @@ from node.backend.store.lease import LeaderLease, turn_of
 from node.backend.store.lease_deadline import taken_over
 from node.backend.store.postgres_pipeline import PostgresPipeline
 from node.backend.store.postgres_reader import PostgresReader
-from node.backend.store.postgres_session import POOLED, FsyncOff, is_pooled, session_on
+from node.backend.store.postgres_session import (
+    NOT_UTF8,
+    POOLED,
+    FsyncOff,
+    codec_of,
+    is_new_and_not_utf8,
+    is_pooled,
+    session_on,
+)
 from node.backend.store.replication import REQUIRE, Replication, read_replication
 from node.backend.store.store import (
     SCHEMA,
@@ -24,7 +32,7 @@ from node.backend.store.store import (
     StoreUnavailable,
 )
 from node.backend.store.tables import META, Parameters, RowReader
-from node.errors import FatalError, Refused
+from node.errors import FatalError, Invalid, Refused
 from node.runtime import logs
 from node.runtime.postgres import PostgresConnection, PostgresHosts, text_of
 
@@ -70,6 +78,8 @@ def prepare(url: str, servers: PostgresHosts | None = None) -> bytes | None:
 
 
 def _prepare(db: PostgresConnection) -> bytes | None:
+    if is_new_and_not_utf8(db):
+        raise Refused(str(NOT_UTF8))
     if is_pooled(db):
         if db.execute("SELECT to_regclass('lease')").fetchone() == (None,):
             raise Refused(str(POOLED))
@@ -141,11 +151,22 @@ class PostgresStore(Store):
         self._is_repeating = False
         try:
             with self._session.use() as db:
+                self._codec = codec_of(db)
                 self._upgrade(db)
                 self._reader = PostgresReader(lease, db, _translate_error)
         except (Refused, psycopg.Error):
             self._session.close()
             raise
+
+    def check_text(self, field: str, text: str) -> None:
+        if "\0" in text:
+            raise Invalid(f"{field}: contains a NUL character; remove it")
+        try:
+            text.encode(self._codec)
+        except UnicodeEncodeError as error:
+            raise Invalid(
+                f"{field}: the database's encoding {self._codec} lacks {text[error.start]!r}; leave that out"
+            ) from None
 
     def _upgrade(self, db: PostgresConnection) -> None:
         """Migrate the schema. Only with the lease: until then an older release may be writing."""

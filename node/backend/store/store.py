@@ -240,6 +240,9 @@ class Store(ABC):
         row = only(META_OF_KEY.read(self, key))
         return None if row is None else row.value
 
+    def check_text(self, field: str, text: str) -> None:  # noqa: B027 - SQLite stores any
+        """Raise Invalid for text that a column cannot hold. In a commit it would end the backend."""
+
     def meta_values(self, prefix: str) -> list[bytes]:
         """The values of the keys with this prefix."""
         return [row.value for row in META_WITH_PREFIX.read(self, f"{prefix}%")]

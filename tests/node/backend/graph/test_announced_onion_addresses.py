@@ -64,6 +64,7 @@ class World:
         self.announcer.load(self)  # type: ignore[arg-type]  # a fake
         self.announcer.resume([])
         self.idempotency = IdempotencyKeys(self, self, None)  # type: ignore[arg-type]  # no call here has a key
+        self.store = SimpleNamespace(check_text=lambda *_: None)
         self.commands = Commands(self)  # type: ignore[arg-type]  # a fake
 
     def may_speak(self) -> bool:

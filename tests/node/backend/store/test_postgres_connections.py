@@ -4,10 +4,13 @@ import asyncio
 import gc
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from functools import partial
 
 import psycopg
 import pytest
+from backend_bench import Bench
 from lease_steps import LONG_S, led, put, stop_renewing
+from planting import planted
 from postgres_doctor import complaints
 from postgres_rig import (
     PATIENCE_S,
@@ -22,13 +25,14 @@ from postgres_server import Server
 from waiting import block_until
 
 from node.backend.store import lease as leases
-from node.backend.store.postgres_session import POOLED, database_problems
+from node.backend.store import postgres_store
+from node.backend.store.postgres_session import NOT_UTF8, POOLED, database_problems
 from node.backend.store.postgres_store import prepare
 from node.backend.store.store import SCHEMA_VERSION, StoreUnavailable
 from node.config.model import BackendConfig
 from node.doctor import database as doctor_database
 from node.doctor.finding import Severity
-from node.errors import Refused
+from node.errors import Invalid, Refused
 from node.runtime import postgres as connections
 from node.runtime.postgres_url import hosts_of
 
@@ -317,3 +321,27 @@ def test_a_pooler_fails_doctor_and_gets_no_new_node(server):
             prepare(relay.url)
         prepare(url)
         assert prepare(relay.url) is None, "an existing node starts, to defend its channels"
+
+
+async def test_text_that_the_database_rejects_is_refused_before_a_commit(postgres, chain, tmp_path):
+    postgres.execute("CREATE DATABASE latin ENCODING LATIN1 TEMPLATE template0")
+    url = postgres.url("latin")
+    assert database_problems(url) == [NOT_UTF8]
+    with pytest.raises(Refused, match="encoding is not UTF8"):
+        prepare(url)
+
+    with planted(postgres_store, "is_new_and_not_utf8", lambda _: False):  # as earlier releases did
+        prepare(url)
+    prepare(url)
+    bench = await Bench(tmp_path / "node", chain).start(led(url))
+    commands, peer = bench.backend.commands, bench.peer("alice").node_id.hex()
+    address = (await commands.newaddress())["address"]
+    for field, call in {
+        "label": partial(commands.withdraw, address=address, amount_sat=10_000, label="50 €"),
+        "key": partial(commands.withdraw, address=address, amount_sat=10_000, key="a\0"),
+        "node_id": partial(commands.connect, node_id=f"{peer}@unix:/€", persistent=True),
+    }.items():
+        with pytest.raises(Invalid, match=f"^{field}: .*(encoding|NUL)"):
+            await call()
+    assert not bench.runtime.failures
+    await bench.drop()
