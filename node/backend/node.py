@@ -170,6 +170,7 @@ class Node:
     def _build_channels(self, seed: bytes) -> None:
         policy = ChannelAcceptanceLimits(
             max_dust_exposure_msat=self.config.channels.max_dust_exposure_msat,
+            max_dust_limit_sat=self.config.channels.max_peer_dust_limit_sat,
             max_push_ppm=identity.MAX_PUSH_PPM[self.config.network],
         )
         self.channels = ChannelRegistry(

@@ -110,6 +110,14 @@ class ChannelConfig(ConfigSection, frozen=True):
             "paid us by double-spending the funding."
         ),
     ] = ()
+    max_peer_dust_limit_sat: Annotated[
+        int,
+        about(
+            "Largest dust limit that a peer may have in a new channel. Smaller HTLCs count as dust exposure.",
+            ge=546,
+            le=10_000,
+        ),
+    ] = 1_000
 
 
 class TlsConfig(ConfigSection, frozen=True):

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from backend_bench import Bench
+from backend_bench import CONFIG, Bench
 from msgspec.structs import replace
 
 from node.backend.channels import openings
@@ -171,3 +171,15 @@ async def test_an_error_fails_the_channel_that_it_names_and_no_other(bench):  # 
     alice.outbox.append(codec.encode(bolt1.Error(alice.channel.channel_id, b"away with it")))
     await bench.settle()
     assert bench.record(alice).channel.phase is ChannelLifecycle.FORCE_CLOSED  # bolt1.error.one
+
+
+@pytest.mark.parametrize(("most_sat", "answer"), [(1_000, bolt1.Error), (5_000, bolt2.AcceptChannel)])
+async def test_a_setting_admits_a_peers_larger_dust_limit(chain, tmp_path, most_sat, answer):
+    bench = await Bench(tmp_path / "node", chain, replace(CONFIG, max_peer_dust_limit_sat=most_sat)).start()
+    alice = bench.peer("alice")
+    await bench.connect(alice, bench.frontend())
+    alice.open(bench.backend.node_id)
+    alice.outbox.append(codec.encode(replace(codec.decode(alice.outbox.pop()), dust_limit_satoshis=5_000)))
+    await bench.settle()
+    assert isinstance(alice.heard[-1], answer)
+    await bench.drop()
