@@ -384,3 +384,21 @@ async def test_little_gossip_is_queued_ahead_of_other_messages_for_a_slow_reader
     assert connection.bytes_out < 500_000
     client.transport.resume_reading()
     await client.pinged()
+
+
+async def test_forged_updates_do_not_use_up_the_rate_limit_of_their_subject(site: Site, small):
+    site.backend.limits = replace(site.backend.limits, flush_interval_s=3_600.0)
+    site.backend.knows(small)
+    await site.open()
+    (forger, _), (honest, _) = await site.friend("forger"), await site.friend("honest")
+    known = decode(message_of(small[1]))
+    forger.send(*(encode(replace(known, timestamp=known.timestamp + n + 1)) for n in range(MAX_AT_ONCE + 2)))
+    await forger.warning()
+    await forger.pinged()
+    ends = decode(message_of(small[0]))
+    signer = ends.node_id_2 if known.channel_flags & 1 else ends.node_id_1
+    secret = next(s for s in (node_secret(7, n) for n in range(4)) if public_key(s) == signer)
+    body = encode(replace(known, timestamp=known.timestamp + 1))[66:]
+    honest.send(update := b"\x01\x02" + sign(secret, hash256(body)) + body)
+    await site.backend.heard.until(lambda: site.backend.heard.of(OfferFrame))
+    assert [each.raw for each in site.backend.heard.of(OfferFrame)] == [update]

@@ -6,12 +6,13 @@ from pathlib import Path
 import bolt11
 import pytest
 import wallycore
-from bech32 import bech32_decode, bech32_encode
+from bech32 import bech32_decode, bech32_encode, convertbits
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from node.crypto import keys
+from node.crypto.hashes import sha256
 from node.errors import MalformedMessage, Refused
 from node.payment.invoice import (
     MAX_AMOUNT_MSAT,
@@ -280,3 +281,31 @@ def test_the_largest_amounts_need_twenty_figures(amount_msat: int) -> None:  # b
 def test_an_amount_that_no_invoice_can_ask_for_is_refused(amount_msat: int) -> None:
     with pytest.raises(Refused, match="amount_msat"):
         encode(replace(plain(), amount_msat=amount_msat), SECRET)
+
+
+def signed_with(tag, field):
+    """The first vector with this field in front."""
+    prefix, groups = bech32_decode(VECTORS["valid"][0]["invoice"])
+    body = [*groups[:7], tag, len(field) >> 5, len(field) & 31, *field, *groups[7:-104]]
+    digest = sha256(prefix.encode() + bytes(convertbits(body, 5, 8)))
+    return bech32_encode(prefix, body + convertbits(keys.sign_recoverable(SECRET, digest), 8, 5))
+
+
+@pytest.mark.parametrize(
+    ("tag", "field"),
+    [(19, convertbits(keys.public_key(SECRET), 8, 5)), (FALLBACK, [25, 1, 2, 3]), (FALLBACK, [1, 1, 0])],
+    ids=["the payee's key", "an unknown address version", "a witness program of one byte"],
+)
+def test_an_unusual_field_changes_neither_payee_nor_addresses(tag, field):
+    found = decode(signed_with(tag, field))
+    assert (found.node_id, found.fallbacks) == (keys.public_key(SECRET), ())
+
+
+@pytest.mark.parametrize(
+    ("tag", "field"),
+    [(19, convertbits(bytes(33), 8, 5)), (3, []), (13, convertbits(b"\xff\xfe", 8, 5))],
+    ids=["a key that is no point", "an empty route hint", "a description that is not UTF-8"],
+)
+def test_a_signed_field_that_makes_no_sense_is_malformed(tag, field):
+    with pytest.raises(MalformedMessage):
+        decode(signed_with(tag, field))

@@ -340,3 +340,61 @@ async def test_a_peer_that_claims_with_the_preimage_is_not_outbid(rig):
     name = rig.ledger.rpc("sendrawtransaction", theirs.hex())
     await rig.blocks(21, empty=True)
     assert rig.ledger.rpc("getrawmempool") == [name]
+
+
+async def timeouts_are_due(rig, *aheads):
+    """Our commitment has confirmed with a forward for each. Returns how Bob claims the next one."""
+    from force_closes import seen, spending
+
+    await two_channels(rig, 5_000_000)
+    for number, ahead in enumerate(aheads):
+        await rig.forward(sha256(bytes([number])), 100_000_000, ahead=ahead)
+    await rig.ask("forceclose", channel_id=rig.id_of(rig.bob))
+    await rig.blocks(1)
+    ours, before = rig.channel(rig.bob).spent, rig.bob.channel
+    await rig.mine(min(aheads) - 1)
+    await rig.seen()
+
+    def claim_of(number):
+        rig.bob.half.channel = before
+        rig.bob.do(rig.bob.half, ev.Fulfill(number, sha256(bytes([number]))))
+        return spending(rig.bob.half, seen(rig.bob.half, ours.tx, ours.height)["success"])
+
+    return claim_of
+
+
+async def timeout_feerates(rig):
+    claims = await rig.claims("htlc_timeout")
+    assert {claim["txid"] for claim in claims} <= set(rig.ledger.rpc("getrawmempool"))
+    return [claim["feerate_per_kw"] for claim in claims]
+
+
+@EMBEDDED
+async def test_a_peer_that_takes_one_htlc_in_each_block_neither_delays_the_rest_nor_resets_their_fee(rig):
+    claim_of = await timeouts_are_due(rig, *[20] * 5)
+    first_per_kw = min(await timeout_feerates(rig))
+    for _ in range((await rig.claims("htlc_timeout"))[0]["deadline_height"] - rig.height - 14):
+        rig.ledger.mine_only()
+    await rig.blocks(6, empty=True)
+    raised_per_kw = min(await timeout_feerates(rig))
+    assert raised_per_kw > 2 * first_per_kw
+    for number in range(4):
+        rig.ledger.mine_only(claim_of(number))
+        await rig.seen()
+        feerates = await timeout_feerates(rig)
+        assert len(feerates) == 4 - number
+        assert min(feerates) >= 0.95 * raised_per_kw
+
+
+@EMBEDDED
+async def test_timeouts_of_different_expiries_outlast_a_late_claim_of_the_peer_and_its_reorg(rig):
+    claim_of = await timeouts_are_due(rig, 20, 21, 22)
+    await rig.blocks(1, empty=True)
+    rig.ledger.mine_only(claim_of(0))
+    await rig.seen()
+    assert len(await timeout_feerates(rig)) == 2
+    rig.ledger.rpc("invalidateblock", rig.ledger.rpc("getbestblockhash"))
+    await rig.blocks(2, empty=True)
+    await rig.blocks(2)
+    assert len(await rig.claims("htlc_delayed")) >= 2
+    assert not await rig.claims("htlc_timeout")
