@@ -117,6 +117,13 @@ class RegtestChain:
             self.block_min_sat_per_kvb, self.mempool.min_sat_per_kvb, dict(self.fee_estimates)
         )
 
+    def set_lasting_fees(self, fees: MarketFeerates) -> None:
+        if self._market is None:
+            self._set_fees(fees)
+        else:
+            market = self._market
+            self._market = _ActiveFeeMarket(market.first_height, market.schedule, fees, market.on_end)
+
     def follow_fees(
         self, schedule: Sequence[MarketFeerates], on_end: Callable[[], None] = lambda: None
     ) -> None:

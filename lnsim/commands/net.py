@@ -385,7 +385,13 @@ def down(*, path: Directory = None) -> None:
     """Stop the network, and wait until its processes are gone."""
     directory = locate(path)
     running = directory.read_running()
-    text = send(directory, c.Down())["text"]
+    try:
+        text = send(directory, c.Down())["text"]
+    except NotRunning:
+        if not (count := _kill_leftovers(directory)):
+            raise
+        typer.echo(f"ended {count} processes that the last run had left")
+        return
     deadline_s = time.monotonic() + DOWN_S
     with suppress(psutil.NoSuchProcess):
         while running and psutil.Process(running.pid).status() != psutil.STATUS_ZOMBIE:
@@ -437,6 +443,15 @@ def _change_snapshot(path: Path | None, command: c.Save | c.Restore | c.Delete) 
         finally:
             directory.unlock()
         typer.echo(f"snapshot {command.name} is {type(command).__name__.lower()}d")
+
+
+def _kill_leftovers(directory: NetworkDirectory) -> int:
+    """Those of a run that was killed. A run that is starting has the lock."""
+    try:
+        last = directory.read_running() if directory.lock_shared() else None
+        return kill_sessions(last.sessions, directory.path) if last else 0
+    finally:
+        directory.unlock()
 
 
 def _change_stopped(directory: NetworkDirectory, command: c.Save | c.Restore | c.Delete) -> None:

@@ -182,6 +182,7 @@ class Controller:
         txid = await network.miner.call("sendmany", "", {address: in_coins(amount_sat)})
         if command.mine:
             await network.mine(1)
+        network.say("info", f"sent {amount_sat:,} sat to {command.target}")
         return {"text": f"sent {amount_sat:,} sat to {address} in {txid}", "txid": txid, "address": address}
 
     async def _feerate(self, command: c.Feerate) -> Json:
@@ -190,6 +191,7 @@ class Controller:
             raise Refused("a real bitcoind estimates fees by itself; use the embedded chain")
         await chain.fill_blocks(round(command.min_sat_per_vbyte * KW_PER_VBYTE))
         await chain.set_feerate(round(command.sat_per_vbyte * KW_PER_VBYTE))
+        await self._network.keep_fees()
         return {
             "text": f"estimates are {command.sat_per_vbyte:g} sat/vB, and blocks take {command.min_sat_per_vbyte:g} "
             "sat/vB or more; nodes read that at the next block"
@@ -232,6 +234,7 @@ class Controller:
         spec = PeersSpec(count=1, implementation=command.implementation, channels=ChannelsSpec(each=0))
         node = await network.add_node(command.name, spec, has_lnd_api=command.lnd_api)
         await self._publish()
+        network.say("info", f"{node.name} is added")
         return {"text": f"{node.name} is {node.node_id}@{node.address}", "node_id": node.node_id}
 
     async def _open(self, command: c.Open) -> Json:
@@ -263,6 +266,7 @@ class Controller:
                 await wait_until(
                     lambda: self._is_known(node, peer, command.private), GOSSIP_S, "gossip", POLL_S
                 )
+        network.say("info", f"{node.name} opened a channel of {funding_sat:,} sat with {peer.name}")
         return {"text": f"channel {channel_id} {state}", "channel_id": channel_id}
 
     async def _is_known(self, node: NetworkNode, peer: NetworkNode, is_private: bool) -> bool:
@@ -298,6 +302,7 @@ class Controller:
         close = calls(node).forceclose if command.force else calls(node).close
         await self._confirm(lambda: close(channel_id=channel_ids[0]), mine=command.mine)
         how = "force-closed" if command.force else "closed"
+        network.say("info", f"{node.name} {how} channel {channel_ids[0][:8]}")
         return {"text": f"channel {channel_ids[0]} is {how}", "channel_id": channel_ids[0]}
 
     async def _pay(self, command: c.Pay) -> Json:
@@ -320,6 +325,8 @@ class Controller:
         paid = await calls(node).pay(bolt11=bolt11, timeout_s=PAYMENT_S, **order)
         if paid["status"] != "settled":
             raise Refused(f"the payment is {paid['status']}: {paid.get('reason')}")
+        payee = command.target if command.target in network.nodes else "an invoice"
+        network.say("info", f"{node.name} paid {payee}, with a fee of {paid['fee_msat']:,} msat")
         return {"text": f"settled, with a fee of {paid['fee_msat']:,} msat", **paid}
 
     # Processes

@@ -17,6 +17,7 @@ from typing import Annotated, TypeVar
 import msgspec
 from msgspec import Meta, Struct
 
+from lnsim.chain.fee_market import MarketFeerates
 from lnsim.process.fork_server import ForkServer
 from lnsim.scenario.model import Topology
 from lnsim.scenario.workloads import HUB
@@ -35,6 +36,7 @@ MAX_FILE_BYTES = 64 << 20
 RUN_KIND = "net"  # of its run directory, which has the sockets
 MARKER = "LNSIM_STARTED_FOR"  # in the environment of each of its processes: the directory
 SNAPSHOT_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
+REPLACEMENT = ".new-"  # before the name of a snapshot that is complete, and not yet in its place
 PRELOADED = ("lnsim.devnet.programs",)
 PRELOADED_FOR_LND = ("lndapi.cli", "lndapi.rpc")
 
@@ -44,6 +46,7 @@ class Manifest(Struct, forbid_unknown_fields=True):
     ports: dict[str, Annotated[int, Meta(ge=1_024, le=65_535)]] = {}  # by NODE.PURPOSE
     passwords: dict[str, Annotated[str, Meta(min_length=1)]] = {}
     mine_every_s: Annotated[float, Meta(gt=0)] | None = None
+    originals: list[str] = []  # the directories of which this one is a copy, or a copy's copy
 
 
 class Plan(Struct, forbid_unknown_fields=True):
@@ -58,6 +61,7 @@ class Plan(Struct, forbid_unknown_fields=True):
     runes: dict[str, str] = {}  # of Core Lightning nodes
     clock_offset_s: float = 0.0
     source: Topology | None = None  # as the file of the first start gave it
+    fees_after_spike: MarketFeerates | None = None  # while a job has raised them
 
     def serve_lnd_api_of_hub(self, *, is_served: bool) -> None:
         """Each start chooses that anew."""
@@ -115,9 +119,10 @@ class NetworkDirectory:
             raise Refused(
                 f"{self.path}: is running already (pid {running.pid}); stop it with `lnsim net down`"
                 if running
-                else f"{self.path}: is in use by another start, or by a test on its snapshot; wait for that"
+                else f"{self.path}: is in use by another start, or by a copy or a test with its real nodes; wait for that"
             )
         self._finish_restore()
+        self._finish_save()
 
     def lock_shared(self) -> bool:
         """Keep the network from being started. False if it is running."""
@@ -166,7 +171,8 @@ class NetworkDirectory:
 
     def snapshot_names(self) -> list[str]:
         manifests = self.snapshots.glob(f"*/{MANIFEST}")
-        return sorted(path.parent.name for path in manifests if SNAPSHOT_NAME.fullmatch(path.parent.name))
+        names = {path.parent.name.removeprefix(REPLACEMENT) for path in manifests}
+        return sorted(filter(SNAPSHOT_NAME.fullmatch, names))
 
     def snapshot(self, name: str) -> "NetworkDirectory":
         """Raises Refused if there is none of this name, or if this release cannot read it."""
@@ -184,13 +190,18 @@ class NetworkDirectory:
             raise Refused(f"snapshot {name}: exists; choose another name, or add --replace")
 
     def save_snapshot(self, name: str) -> None:
+        """A kill at any point leaves the old snapshot or the new one."""
+        self._finish_save()
         draft = self.snapshots / ".draft"
         shutil.rmtree(draft, ignore_errors=True)
         copy_files(self.state, draft / self.state.name)
         shutil.copy(self.path / MANIFEST, draft)
-        if (self.snapshots / name).exists():
-            _discard(self.snapshots / name)
-        draft.rename(self.snapshots / name)
+        draft.rename(self.snapshots / f"{REPLACEMENT}{name}")
+        self._finish_save()
+
+    def _finish_save(self) -> None:
+        for new in list(self.snapshots.glob(f"{REPLACEMENT}*")):
+            _replace(new.with_name(new.name.removeprefix(REPLACEMENT)), new)
 
     def delete_snapshot(self, name: str) -> None:
         """Raises Refused."""
@@ -211,9 +222,7 @@ class NetworkDirectory:
 
     def _finish_restore(self) -> None:
         if (restored := self.path / ".restored").exists():
-            if self.state.exists():
-                _discard(self.state)
-            restored.rename(self.state)
+            _replace(self.state, restored)
 
 
 def as_stored(topology: Topology) -> Topology:
@@ -229,6 +238,12 @@ def copy_files(source: Path, target: Path) -> None:
         return [*sockets, *["logs"] * ("tls.cert" in names)]
 
     shutil.copytree(source, target, symlinks=True, ignore=ignored)
+
+
+def _replace(path: Path, new: Path) -> None:
+    if path.exists():
+        _discard(path)
+    new.rename(path)
 
 
 def _discard(path: Path) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import secrets
 import shlex
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +28,7 @@ from lnsim.scenario.load import load, parse_workloads
 from lnsim.scenario.model import MAX_DURATION_S, OURS, ChannelsSpec, PeersSpec, Scenario
 from lnsim.scenario.network import SinglePeerSpec, feature_settings, node_names
 from lnsim.scenario.rules import CAPABILITIES, KEPT, Capability, unmet
-from lnsim.scenario.stage import RUDE, PeerGroup, chain_of
+from lnsim.scenario.stage import RUDE, PeerGroup
 from lnsim.scenario.values import seconds_of
 from node.errors import Invalid, Refused
 from node.inputs.text import quoted
@@ -59,11 +59,13 @@ def plan_job(network: KeptNetwork, command: Run) -> Scenario:
     """The workloads, on a topology in which each node is also a group. Raises Refused."""
     light: dict[str, PeersSpec] = {}
     if command.file:
-        source = load(Path(command.file))
+        source = load(Path(command.file), is_checked=False)  # against this network, below
         workloads, duration_s = source.workloads, source.duration_s
         light = {group: spec for group, spec in source.topology.peers.items() if spec.channels is None}
     else:
         workloads = parse_workloads([_fields(command.line)], Path(command.directory))
+        if isinstance(workloads[0], wl.Script) and not command.directory:  # the web page may give none
+            raise Refused("python: files are run by `lnsim net run`")
         duration_s = workloads[0].start_s + (getattr(workloads[0], "duration_s", None) or DEFAULT_DURATION_S)
         workloads += tuple(_worth_stealing(cheat) for cheat in workloads if isinstance(cheat, wl.Cheat))
     if not workloads:
@@ -209,7 +211,9 @@ class Job:
             await self._enable_features()
             for group in temporary:
                 await network.add_swarm(group, peers[group])
-            await self._play()
+            has_spike = any(isinstance(each, wl.FeeSpike) for each in self._scenario.workloads)
+            async with network.spiking_fees() if has_spike else nullcontext():
+                await self._play()
             state = "done"
         except* asyncio.CancelledError:
             state = "cancelled"
@@ -300,10 +304,6 @@ class Job:
                     await stage.open_links()
                 case wl.SlowDisk() | wl.DatabaseAway():
                     change_faults(self._network, commit_delay_s=0.0, is_database_away=False)
-                case wl.FeeSpike():
-                    if workload.min_feerate_per_kw is not None:
-                        await self._network.rpc.call("setblockmintxfee", "0.00001")
-                    await chain_of(stage).set_feerate(None)
                 case wl.Restart() | wl.RollingRestart():
                     for process in [getattr(workload, "what", wl.BACKEND), *stage.frontends]:
                         if process in self._network.factories:

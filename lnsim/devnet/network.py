@@ -5,16 +5,18 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
-from contextlib import ExitStack, closing, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+import msgspec
 from msgspec.structs import replace
 
 from lnsim.chain.chain_control import ChainControl, rpc_calls
+from lnsim.chain.fee_market import MarketFeerates
 from lnsim.chain.model import in_coins
-from lnsim.devnet import process_tree, real_nodes
+from lnsim.devnet import copies, process_tree, real_nodes
 from lnsim.devnet.directory import MARKER, RUN_KIND, RUNNING, NetworkDirectory, Running
 from lnsim.devnet.nodes import CHAIN, PROGRAMS, ChildFactory, NetworkNode, NodeFactory, scenario_of
 from lnsim.devnet.port_book import PortBook
@@ -45,6 +47,7 @@ from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
 from node.errors import Refused
 from node.inputs.text import quoted
+from node.runtime.private_files import write_private
 
 if TYPE_CHECKING:
     from lnsim.stages.onion.site import RunOnionService
@@ -75,7 +78,7 @@ class KeptNetwork:
         *,
         is_copy: bool = False,
     ) -> None:
-        """`hosts`: addresses for the certificates. A copy's nodes dial nobody by themselves. Raises Refused."""
+        """`hosts`: addresses for the certificates. `is_copy`: of a snapshot, for a test. Raises Refused."""
         self.directory = directory
         self.manifest = directory.read_manifest()
         self.complaints: list[str] = []
@@ -84,7 +87,10 @@ class KeptNetwork:
         self.factories: dict[str, ChildFactory] = {}  # by process
         self.onion: RunOnionService | None = None
         self.restarts_killed = False  # a backend or frontend that something else has killed
-        self._forks, self._tell, self._hosts, self._is_copy = forks, say, hosts, is_copy
+        copies.detach(directory, self.manifest, say)
+        self._forks, self._tell, self._hosts = forks, say, hosts
+        self._is_copy = is_copy or bool(self.manifest.originals)
+        self._spikes = 0
         self._sessions: dict[str, int] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         self._starting: set[str] = set()
@@ -96,6 +102,7 @@ class KeptNetwork:
         bitcoind = require("bitcoind", "topology.chain.bitcoind") if topology.chain.bitcoind else None
         self._limits = CpuLimits(topology.cluster, partial(self.say, "bad"))
         with ExitStack() as held:
+            copies.keep_originals_stopped(self.manifest, self.plan, held)
             self.book = held.enter_context(closing(PortBook(self.manifest)))
             self.run_directory = make_run_directory(RUN_KIND)
             held.callback(remove_run_directory, self.run_directory)
@@ -124,6 +131,10 @@ class KeptNetwork:
     @property
     def frontends(self) -> list[str]:
         return process_names(HUB, self.plan.topology.cluster.frontends)[1:]
+
+    @property
+    def frontend_addresses(self) -> dict[str, str]:
+        return {name: self.book.address(f"{name}.own") for name in self.frontends}
 
     @property
     def login_url(self) -> str:
@@ -178,6 +189,13 @@ class KeptNetwork:
     def save(self) -> None:
         self.directory.write(self.manifest)
         self.directory.write(self.plan)
+        self._write_peer_addresses()
+
+    def _write_peer_addresses(self) -> None:
+        addresses = copies.PeerAddresses(
+            {node.node_id: node.address for node in self.nodes.values()}, self._is_copy
+        )
+        write_private(self.run_directory / copies.PEER_ADDRESSES, msgspec.json.encode(addresses))
 
     # The whole network
 
@@ -192,6 +210,7 @@ class KeptNetwork:
                 shutil.rmtree(self.directory.state / part, ignore_errors=True)
             self.plan.node_ids, self.plan.runes = {}, {}
         self._load_nodes()
+        self._write_peer_addresses()
         await self.start_process(CHAIN)
         if self.plan.is_built:
             await self.freshen_tip()
@@ -203,7 +222,7 @@ class KeptNetwork:
             if spec.channels is None:
                 await self.add_swarm(group, spec)
         self.save()
-        if self._is_copy:
+        if self._is_copy and any(node.driver for node in self.nodes.values()):  # they know only the old ports
             self.in_background(self._keep_connected())
 
     def limit_cpu(self) -> None:
@@ -229,6 +248,7 @@ class KeptNetwork:
         plan = snapshot.read_plan()
         assert plan is not None
         _require_programs(plan.topology.peers)
+        copies.keep_originals_stopped(self.manifest, plan, self._held)
         await self._stop_processes(kill=True)
         await asyncio.to_thread(self.directory.restore, snapshot)
         has_lnd_api = HUB in self.plan.lnd_apis  # as this run was started
@@ -252,7 +272,6 @@ class KeptNetwork:
             self.directory, self.run_directory, self.plan, self.book, self._forks, self.bitcoind
         )
         self.factory.hosts = self._hosts
-        self.factory.overrides = {"reconnect": False} if self._is_copy else {}
         self.clock, self.clock_error = SharedClock(self.factory.clock), SharedClock(self.factory.clock_error)
         self.clock.advance(self.plan.clock_offset_s)
         self.nodes, self.swarms, self.factories = {}, {}, {CHAIN: self._chain_child}
@@ -407,7 +426,10 @@ class KeptNetwork:
 
     async def _populate(self, group: PeerGroup) -> None:
         assert isinstance(group.swarm, SwarmHandle)
-        spec, way = group.spec, dict[str, Any](addresses=[self.hub.address])
+        spec, way = (
+            group.spec,
+            dict[str, Any](addresses=[*self.frontend_addresses.values()] or [self.hub.address]),
+        )
         if spec.through != DIRECT and self.onion is not None:
             way = {"addresses": [self.onion.address], "socks": self.onion.socks}
         config = {"hub_id": self.hub.node_id, "chain_hash": CHAIN_HASHES["regtest"].hex(), **way}
@@ -470,6 +492,33 @@ class KeptNetwork:
         await all_of(*map(follow, self.nodes.values()))
         return height
 
+    @asynccontextmanager
+    async def spiking_fees(self) -> AsyncIterator[None]:
+        """Fees return to what they were after the last such block. That is stored first, for a kill or a snapshot."""
+        self._spikes += 1
+        try:
+            if self.plan.fees_after_spike is None:
+                await self.keep_fees()
+            yield
+        finally:
+            self._spikes -= 1
+            with suppress(CallFailed):  # then at the chain's next start
+                await self._end_fee_spike()
+
+    async def keep_fees(self) -> None:
+        """Today's fees are those that hold after a spike, if there is one."""
+        if self._spikes:
+            self.plan.fees_after_spike = msgspec.convert(
+                await self.rpc.call("getlastingfees"), MarketFeerates, str_keys=True
+            )
+            self.save()
+
+    async def _end_fee_spike(self) -> None:
+        if (fees := self.plan.fees_after_spike) is not None and not self._spikes:
+            await self.rpc.call("setlastingfees", msgspec.to_builtins(fees, str_keys=True))
+            self.plan.fees_after_spike = fees if self._spikes else None
+            self.save()
+
     async def freshen_tip(self, now: Callable[[], float] = time.time, *, for_new_node: bool = False) -> None:
         """Mine an empty block if another implementation would take the tip for stale."""
         if (
@@ -505,6 +554,8 @@ class KeptNetwork:
                 raise
         finally:
             self._starting.discard(name)
+        if name == CHAIN:
+            await self._end_fee_spike()
         if name in self.swarms:
             await self._populate(self.swarms[name])
         if before is not None and self.plan.is_built:

@@ -128,7 +128,6 @@ class NodeFactory:
         chain: BitcoindAccess,
     ) -> None:
         self.hosts: Sequence[str] = ()  # beyond loopback, for certificates
-        self.overrides: Mapping[str, Any] = {}  # of every backend's configuration
         self.onion_frontend: Callable[[str], Mapping[str, Any]] = lambda _name: {}
         self.onion_peer: Callable[[], Mapping[str, str]] = dict
         self.hub_flags: Sequence[str] = ()  # of its backend
@@ -236,7 +235,11 @@ class NodeFactory:
             if node.name == HUB:
                 most = self._plan.topology.cluster.max_connections
                 own = {"backend": self._link(name), "max_connections": most, "limits_exempt": [LOOPBACK]}
-                config |= {**own, **self.onion_frontend(name)}
+                config |= {
+                    **own,
+                    "own_listen": self._book.address(f"{name}.own"),
+                    **self.onion_frontend(name),
+                }
             return self._lnnode(node, name, "frontend", config | {"log": {"format": "text"}})
 
         async def links_child() -> ChildProcess:
@@ -276,7 +279,6 @@ class NodeFactory:
                 "zmq": chain.zmq_blocks,
                 "wallet": node.name,
             },
-            **self.overrides,
         }
 
     def _lnnode(self, node: NetworkNode, process: str, kind: str, config: Mapping[str, Any]) -> ChildProcess:

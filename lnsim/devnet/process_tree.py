@@ -70,7 +70,9 @@ def frozen(sessions: Collection[int], directory: Path) -> Iterator[None]:
 def _is(process: psutil.Process, statuses: Collection[str]) -> bool:
     """Also true once it is gone."""
     try:
-        return process.status() in statuses
+        status = process.status()
+        # On Linux the first thread is a zombie while the others still hold the ports.
+        return status in statuses and (status != psutil.STATUS_ZOMBIE or process.num_threads() <= 1)
     except psutil.NoSuchProcess:
         return True
 

@@ -19,6 +19,7 @@ from msgspec import Struct
 from multiprocess.connection import Connection
 
 from lnsim.chain.server import ChainServer, ChainServerOptions
+from lnsim.devnet.copies import read_peer_addresses
 from lnsim.devnet.host_faults import read_faults
 from lnsim.peers.worker import process as worker_process
 from lnsim.peers.worker.worker import WORKER, PeerWorker
@@ -31,6 +32,7 @@ from lnsim.stages.cluster import link_proxy
 from lnsim.stages.outage import DatabaseOutage
 from node import cli, standalone
 from node.backend.api.server import ApiServer
+from node.backend.peers.dialler import Dialler
 from node.backend.store.sqlite_store import SqliteStore
 from node.backend.store.store import Statements
 from node.config.loading import load
@@ -41,6 +43,7 @@ from node.runtime import logs
 from node.runtime.http.client import HttpClient
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import SystemRuntime
+from node.wire.ids import NodeId
 
 POLL_S = 0.1
 BUSY = 503, b"Work queue depth exceeded"
@@ -67,6 +70,7 @@ def chain(options: Mapping[str, Any]) -> None:
 def lnnode(arguments: Sequence[str], clock: str) -> None:
     """`lnnode` on the network's clock."""
     follow(Path(clock))
+    _dial_by_manifest(Path(clock).parent)
     sys.argv = ["lnnode", *arguments]
     cli.main()
 
@@ -99,6 +103,7 @@ def peers(starts: Sequence[Mapping[str, Any]], clock: str) -> None:
     """Standalone nodes that also take the commands of a simulated peer, such as `cheat`."""
     connection = _take_stdio()
     follow(Path(clock))
+    _dial_by_manifest(Path(clock).parent)
     with reporting("peer"):
         nodes = [
             (start, load(StandaloneConfig, Path(start.config)))
@@ -140,6 +145,15 @@ def light_peers(clock: str) -> None:
 
 def links(backend: str, addresses: Mapping[str, str]) -> None:
     link_proxy.main(_take_stdio(), backend, addresses)
+
+
+def _dial_by_manifest(run_directory: Path) -> None:
+    stored = Dialler.addresses
+
+    def addresses(self: Dialler, node_id: NodeId) -> list[str]:
+        return read_peer_addresses(run_directory).instead_of(node_id.hex(), stored(self, node_id))
+
+    Dialler.addresses = addresses  # type: ignore[method-assign]  # of every node in this process
 
 
 def _take_stdio() -> Connection:

@@ -36,6 +36,7 @@ class NetworkStage(Stage):
         self.network = network
         self.hub, self.hub_id, self.hub_address = network.hub, network.hub.node_id, network.hub.address
         self.chain, self.onion, self.frontends = network.chain_control(), network.onion, network.frontends
+        self.frontend_addresses = network.frontend_addresses
         self.complaints = network.complaints
         self.groups: Mapping[str, PeerGroup] = {
             group: PeerGroup(group, spec, [network.nodes[name] for name in node_names(group, spec)])

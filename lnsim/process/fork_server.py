@@ -151,7 +151,15 @@ async def _read_number(reader: asyncio.StreamReader) -> int | None:
 
 def _serve(control: socket.socket, lifeline: int) -> None:
     statuses: dict[int, socket.socket] = {}
+    with contextlib.suppress(ConnectionError):
+        _fork_on_request(control, lifeline, statuses)
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
+    for pid in list(statuses):  # the client is gone, which a stopped child cannot notice
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
 
+
+def _fork_on_request(control: socket.socket, lifeline: int, statuses: dict[int, socket.socket]) -> None:
     def reap(*_: object) -> None:
         with contextlib.suppress(ChildProcessError):
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:

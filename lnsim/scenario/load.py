@@ -34,21 +34,33 @@ PATH = re.compile(r"([A-Za-z_]\w*)|\[(\d+)\]|\.")
 NUMBERED = re.compile(r"\.(\d+)(?=[.\[]|$)")  # workloads.0.rate_per_s is understood too
 
 
-def load(path: Path, overrides: Sequence[str] = (), varied: str = "", *, text: str | None = None) -> Scenario:
+def load(
+    path: Path,
+    overrides: Sequence[str] = (),
+    varied: str = "",
+    *,
+    text: str | None = None,
+    is_checked: bool = True,
+) -> Scenario:
     """`overrides` are "path=value" lines of --set, and `varied` is one of --vary. Raises Refused.
 
     With `text`, no file is read: `path` only names the scenario, and says where its Python files are.
+    Without `is_checked`, the caller checks the workloads, against a topology of its own.
     """
     try:
         return _load(
-            path, read_text(path, "name a scenario file") if text is None else text, overrides, varied
+            path,
+            read_text(path, "name a scenario file") if text is None else text,
+            overrides,
+            varied,
+            is_checked,
         )
     except Refused as error:
         error.args = (printable_lines(str(error)),)  # it quotes the file's keys and values
         raise
 
 
-def _load(path: Path, text: str, overrides: Sequence[str], varied: str) -> Scenario:
+def _load(path: Path, text: str, overrides: Sequence[str], varied: str, is_checked: bool) -> Scenario:
     raw = _parsed(text, path)
     for override in overrides:
         _set(raw, override, "--set")
@@ -69,6 +81,8 @@ def _load(path: Path, text: str, overrides: Sequence[str], varied: str) -> Scena
         topology=topology,
         workloads=tuple(_beside(path, workload) for workload in scenario.workloads),
     )
+    if not is_checked:
+        return scenario
     try:
         check(scenario)
         check_leaves(scenario, raw)

@@ -48,7 +48,7 @@ class SnapshotStage:
         """Raises Refused, ProcessFailed, CallFailed."""
         manifest, plan = self._snapshot.read_manifest(), self._snapshot.read_plan()
         assert plan is not None, "checked by read_snapshot"
-        self._keep_original_stopped(manifest, plan)
+        self._check_old_ports(manifest, plan)
         self._held.callback(remove_run_directory, place := make_run_directory("run"))
         directory = NetworkDirectory(place)
         forks = self._held.enter_context(closing(directory.fork_server(with_lnd_api=self._has_lnd_api)))
@@ -57,7 +57,8 @@ class SnapshotStage:
         for setting in LISTENERS:
             plan.topology.cluster.backend.pop(setting, None)
         directory.write(plan)
-        directory.write(Manifest(passwords=manifest.passwords))
+        originals = [*manifest.originals, str(self._snapshot.path.parent.parent)]
+        directory.write(Manifest(passwords=manifest.passwords, originals=originals))
         network = self.cluster = KeptNetwork(directory, forks, lambda _kind, _text: None, is_copy=True)
         self._held.push_async_callback(network.stop)
         self.complaints, self.chain = network.complaints, network.chain_control()
@@ -86,16 +87,11 @@ class SnapshotStage:
             hub["lnd_rest"], hub["lnd_grpc"], Path(hub["lnd_cert_path"]), Path(hub["lnd_macaroon_path"])
         )
 
-    def _keep_original_stopped(self, manifest: Manifest, plan: Plan) -> None:
+    def _check_old_ports(self, manifest: Manifest, plan: Plan) -> None:
         """A real node cannot be kept from dialling its old peers, whose channels it would force-close."""
         if all(spec.implementation == OURS for spec in plan.topology.peers.values()):
             return
-        original = NetworkDirectory(self._snapshot.path.parent.parent)
-        self._held.callback(original.unlock)
-        is_locked = original.has_network and not original.lock_shared()
-        if is_locked or any(
-            is_listened_on(port) for key, port in manifest.ports.items() if key.endswith(".p2p")
-        ):
+        if any(is_listened_on(port) for key, port in manifest.ports.items() if key.endswith(".p2p")):
             raise Refused(
                 "snapshot: its real nodes would dial the running network that it was taken of; "
                 "stop that with `lnsim net down`"

@@ -197,6 +197,21 @@ def setmempoolminfee(session: RpcContext, feerate: Decimal | str) -> Any:
 
 
 @method
+def getlastingfees(session: RpcContext) -> Any:
+    """Not in Core: the `MarketFeerates` that hold outside a fee market."""
+    return msgspec.to_builtins(session.chain.lasting_fees, str_keys=True)
+
+
+@method
+def setlastingfees(session: RpcContext, fees: dict[str, Any]) -> Any:
+    """Not in Core: return to an answer of `getlastingfees`."""
+    try:
+        session.chain.set_lasting_fees(msgspec.convert(fees, MarketFeerates, str_keys=True))
+    except msgspec.ValidationError as error:
+        raise RpcMethodError(PARAMETER, f"fees: {error}") from None
+
+
+@method
 def setfeemarket(session: RpcContext, schedule: list[Any]) -> Any:
     """Not in Core: set the `MarketFeerates` of the next blocks.
 

@@ -21,10 +21,29 @@ function shape(tag, attributes, ...children) {
 
 const between = (from, to, share) => ({ x: from.x + (to.x - from.x) * share, y: from.y + (to.y - from.y) * share });
 
+// Depth first: on a circle in this order, the channels of a tree or a ring do not cross.
+function walked(names, pairs) {
+  const neighbours = new Map(names.map((name) => [name, []]));
+  for (const pair of pairs) pair.forEach((name, side) => neighbours.get(name).push(pair[1 - side]));
+  const seen = new Set();
+  const visit = (name) => seen.has(name) || (seen.add(name), neighbours.get(name).forEach(visit));
+  names.toSorted((one, other) => neighbours.get(one).length - neighbours.get(other).length).forEach(visit);
+  return [...seen];
+}
+
+// Turns the picture so that it is widest from left to right, where labels need the room.
+function level(points) {
+  const sum = (term) => points.reduce((total, point) => total + term(point), 0);
+  const [midX, midY] = [sum(({ x }) => x) / points.length, sum(({ y }) => y) / points.length];
+  const turn = Math.atan2(sum(({ x, y }) => 2 * (x - midX) * (y - midY)), sum(({ x, y }) => (x - midX) ** 2 - (y - midY) ** 2)) / 2;
+  const [cos, sin] = [Math.cos(turn), Math.sin(turn)];
+  for (const point of points) [point.x, point.y] = [point.x * cos + point.y * sin, point.y * cos - point.x * sin];
+}
+
 // Fruchterman-Reingold from a circle, so that a network looks the same at each load. Returns places from 0 to 1.
-function layout(names, pairs) {
+export function layout(names, pairs) {
   const angle = (index) => (2 * Math.PI * index) / names.length;
-  const points = new Map(names.map((name, index) => [name, { x: Math.cos(angle(index)), y: Math.sin(angle(index)) }]));
+  const points = new Map(walked(names, pairs).map((name, index) => [name, { x: Math.cos(angle(index)), y: Math.sin(angle(index)) }]));
   const all = [...points.values()];
   const length = 1.5 / Math.sqrt(names.length);
   for (let step = LAYOUT_STEPS; step > 0; step--) {
@@ -49,6 +68,7 @@ function layout(names, pairs) {
       point.y += point.dy * factor;
     }
   }
+  level(all);
   for (const axis of ["x", "y"]) {
     const values = all.map((point) => point[axis]);
     const [least, most] = [Math.min(...values), Math.max(...values)];

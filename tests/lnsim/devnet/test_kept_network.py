@@ -22,6 +22,8 @@ from waiting import block_until, until
 
 from lnsim import Refused
 from lnsim.client import Unreachable
+from lnsim.devnet.directory import copy_files
+from lnsim.devnet.process_tree import frozen
 from lnsim.testing import Cluster
 
 pytestmark = pytest.mark.e2e
@@ -197,17 +199,14 @@ def test_a_job_accounts_for_the_payments_that_a_restart_breaks_off(network, tmp_
         {
             "run": "payments",
             "payers": ["hub"],
-            "payees": ["shop"],
+            "payees": ["shop1"],
             "rate_per_s": 10,
             "arrivals": "interval",
             "amount_msat": [1_000, 9_000],
         },
         {"run": "restart", "what": "backend", "start_s": 0.3},
     ]
-    topology = {"peers": {"shop": {"count": 1, "channels": {}}}}
-    (file := tmp_path / "faults.yaml").write_text(
-        json.dumps({"duration_s": 1, "topology": topology, "workloads": workloads})
-    )
+    (file := tmp_path / "faults.yaml").write_text(json.dumps({"duration_s": 1, "workloads": workloads}))
     counts = json.loads(network.net(f"run {file} --wait --json"))["counts"]
     ended = sum(counts.get(f"payments.{end}", 0) for end in ("settled", "failed", "unknown"))
     assert ended == counts["payments.attempted"] > 0, counts
@@ -251,6 +250,27 @@ def test_a_cluster_starts_from_a_snapshot_beside_its_network(network, applicatio
     assert application.node("HUB").channels() == before
 
 
+def test_a_copy_runs_beside_its_original_and_without_the_fee_spike(network, application, tmp_path):
+    spike = json.loads(network.net("run fee_spike feerate_per_kw=2500 for_s=1h --json"))["job"]
+    block_until(lambda: network.status()["chain"]["sat_per_vbyte"] == 10)
+    with closing(Network(tmp_path / "copy")) as copy:
+        with frozen(network.directory.read_running().sessions, network.directory.path):
+            copy_files(network.path, copy.path)
+        network.net(f"cancel {spike}")
+        network.net("pay shop1 hub 1k")  # the copy's state is revoked now
+        before = network.wait_idle()
+        assert "ports of its own" in copy.up("--no-lnd")
+        assert copy.wait_idle()["chain"]["sat_per_vbyte"] == 1
+        shop, hub_id = Application(copy.path / ".env").node("SHOP1"), application.env["HUB_NODE_ID"]
+        shop.call(
+            "connect", node_id=hub_id, address=application.env["HUB_ADDRESS"]
+        )  # only stored, as it is connected
+        shop.call("disconnect", node_id=hub_id)
+        copy.wait_idle()
+        copy.net("pay shop1 hub 2k")
+    assert network.wait_idle() == before
+
+
 def test_a_second_start_is_refused(network):
     done = subprocess.run([LNSIM, "up", "--dir", network.path], capture_output=True, text=True, check=False)
     assert (done.returncode, "is running already" in done.stderr) == (2, True)
@@ -271,6 +291,12 @@ async def test_only_the_page_with_its_token_sends_commands(started):
         for headers, body, status in requests:
             async with http.post(f"{url}command", json=body, headers=headers) as answer:
                 assert answer.status == status, headers
+        async with http.post(
+            f"{url}command",
+            json={"command": "run", "line": "python file=a.py payers=[shop1]"},
+            headers=allowed,
+        ) as answer:
+            assert "files are run by" in (await answer.json())["error"]
 
 
 async def test_the_page_draws_the_network_and_its_buttons_change_it(network, application, tmp_path):
@@ -312,6 +338,12 @@ async def test_the_page_draws_the_network_and_its_buttons_change_it(network, app
         await submit("Pay", node="hub", target="shop1", amount="1234")
         await shows(".channel", f"{hub_sat - 1_234:,}")
         assert await until(lambda: page.value("window.seen")) == "1,234 sat"
+        await shows("#events", "hub paid shop1")
+        chain = "[['a', 'c'], ['c', 'b'], ['b', 'd']]"
+        places = await page.value(
+            f"import('./graph.js').then(m => Object.fromEntries(m.layout([...'abcd'], {chain})))"
+        )
+        assert "".join(sorted(places, key=lambda name: places[name]["x"])) in ("acbd", "dbca")
 
         await click("#selection button", "Connect")
         await shows("#output dd", application.env["HUB_LND_MACAROON_HEX"])
@@ -334,6 +366,9 @@ def test_it_resumes_after_a_kill_and_after_a_closed_terminal(network, applicatio
     invoice = hub.invoice(3_000, "before the kill")
     network.net("fund shop1 10k --no-mine")
     before, processes = network.wait_idle(), network.processes()
+    psutil.Process(
+        next(each["pid"] for each in network.status()["processes"] if each["name"] == "shop1")
+    ).suspend()
     network.kill(everything=False)
     block_until(lambda: are_gone(processes), what="its processes end with it")
 

@@ -3,7 +3,7 @@
 import json
 import shutil
 import socket
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -12,6 +12,7 @@ from kept_network import polar_export
 from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.chain.storage import ChainStorage
 from lnsim.commands.importer.topologies import read_plan, with_installed_programs
+from lnsim.devnet import copies
 from lnsim.devnet.directory import Manifest, NetworkDirectory
 from lnsim.devnet.nodes import check_plan
 from lnsim.devnet.port_book import PortBook
@@ -81,6 +82,43 @@ def test_the_next_start_finishes_a_restore_that_was_killed(directory, has_old_st
     directory.lock()
     directory.unlock()
     assert sorted(path.name for path in directory.state.iterdir()) == ["chain", "plan.json"]
+
+
+@pytest.mark.parametrize("is_old_gone", [False, True])
+def test_the_next_start_finishes_a_snapshot_whose_replacement_was_killed(directory, is_old_gone):
+    directory.save_snapshot("one")
+    (directory.state / "later").touch()
+    (trash := directory.snapshots / ".trash").touch()  # stops the save where it discards the old one
+    with pytest.raises(NotADirectoryError):
+        directory.save_snapshot("one")
+    trash.unlink()
+    if is_old_gone:
+        (directory.snapshots / "one").rename(trash)
+    assert directory.snapshot_names() == ["one"]
+    directory.lock()
+    directory.unlock()
+    assert (directory.snapshot("one").state / "later").exists()
+
+
+@pytest.mark.parametrize("how", [shutil.copytree, shutil.move])
+def test_a_copy_gives_up_its_ports_and_a_moved_directory_does_not(directory, how, tmp_path):
+    (directory.path / "config").mkdir(exist_ok=True)
+    (directory.path / "config/backend.yaml").write_text(f"data_dir: {directory.node('hub')}")
+    other = NetworkDirectory(Path(how(directory.path, tmp_path / "other")))
+    copies.detach(other, other.read_manifest(), lambda *_: None)
+    assert bool(other.read_manifest().ports) == (how is shutil.move)
+
+
+def test_a_copy_with_real_nodes_and_its_original_exclude_each_other(directory):
+    copy = Manifest(originals=[str(directory.path)]), directory.read_plan()
+    with ExitStack() as held:
+        copies.keep_originals_stopped(*copy, held)
+        with pytest.raises(Refused, match="by a copy"):
+            directory.lock()
+    directory.lock()
+    with ExitStack() as held, pytest.raises(Refused, match="would dial"):
+        copies.keep_originals_stopped(*copy, held)
+    directory.unlock()
 
 
 def test_a_stored_port_is_kept_or_the_start_is_refused():
