@@ -42,7 +42,7 @@ class ProcessSampler:
         self.totals: Counter[str] = Counter()  # of the rate metrics, summed over restarts
         self._recorder = recorder
         self._clock = clock
-        self._usage: dict[str, tuple[float, ResourceUsage]] = {}
+        self._usage: dict[str, tuple[float, list[ResourceUsage]]] = {}
         self._counts: dict[str, tuple[float, int]] = {}
         self._snapshots: dict[str, MetricsSnapshot] = {}
         self._empty_mb: dict[str, float] = {}  # memory of each process before anybody connected
@@ -55,24 +55,23 @@ class ProcessSampler:
     def processes(self, rows: Mapping[str, Sequence[MeasuredProcess]]) -> None:
         """Sample CPU, in cores, and memory for each row of one or more processes.
 
-        Stopped ones are skipped.
+        A row of which none runs is skipped.
         """
         for name, children in rows.items():
-            usages = [child.usage() for child in children if child.pid is not None]
-            if not usages:
+            if all(child.pid is None for child in children):
                 continue
-            now_s = self._clock()
-            usage = ResourceUsage(
-                *(sum(getattr(each, what) for each in usages) for what in ResourceUsage.__struct_fields__)
-            )
-            then_s, then = self._usage.get(name, (now_s, usage))
-            self._usage[name] = now_s, usage
-            if now_s > then_s:
-                share = max(0.0, usage.cpu_s - then.cpu_s) / (now_s - then_s)
-                self._recorder.sample(f"{name}.cpu_share", share)
-                log_kb_per_s = (usage.log_kb - then.log_kb) / (now_s - then_s)
-                self._recorder.sample(f"{name}.log_kb_per_s", log_kb_per_s)
-            self._recorder.sample(f"{name}.rss_mb", usage.rss_mb)
+            now_s, usages = self._clock(), [child.usage() for child in children]
+            then_s, earlier = self._usage.get(name, (now_s, usages))
+            self._usage[name] = now_s, usages
+            if (passed_s := now_s - then_s) > 0:
+                # Each by itself: the sum of those that run would jump when one of them returns.
+                pairs = list(zip(usages, earlier, strict=False))
+                cpu_s = sum(max(0.0, now.cpu_s - then.cpu_s) for now, then in pairs)
+                log_kb = sum(now.log_kb - then.log_kb for now, then in pairs)
+                self._recorder.sample(f"{name}.cpu_share", cpu_s / passed_s)
+                self._recorder.sample(f"{name}.log_kb_per_s", log_kb / passed_s)
+            running = (usage for usage, child in zip(usages, children, strict=True) if child.pid is not None)
+            self._recorder.sample(f"{name}.rss_mb", sum(usage.rss_mb for usage in running))
 
     def backend(self, info: NodeInfo, frontends: Sequence[str]) -> None:
         """From the answer to getinfo."""

@@ -26,7 +26,7 @@ FORWARDS = "forwards."  # then a node, and for the figures of a channel its name
 OF_A_FORWARDER = ("count", "volume_msat", "fees_msat", "failed")
 OF_A_CHANNEL = ("count", "volume_msat", "fees_msat", "incoming_msat")
 ALL_FRONTENDS = "frontend"
-PROCESSES = (wl.BACKEND, "chain", "links", "workers", "tor", "lntor")
+PROCESSES = (wl.BACKEND, "chain", "database", "links", "workers", "tor", "lntor")
 
 SOAK, GROWTH = "soak.", "growth."  # of the workload `growth`: its samples, and how much they grew
 CALL_COST, WORST_CALL = "cost.", "worst_call_share"

@@ -18,6 +18,7 @@ from node.config.model import ChannelConfig
 from node.errors import Refused
 
 MAX_TRIALS = 20
+THROTTLED_SHARE = 0.5  # of the periods; the mean includes the idle end of a run
 PRECISION = 0.03  # between the highest rate that held and the lowest that failed
 MIN_PAYMENTS = 10  # fewer in a run say nothing
 # A short run hides a growing backlog from its percentiles, but not from its throughput.
@@ -155,6 +156,10 @@ def _measured(scenario: Scenario, metrics: Mapping[str, float]) -> Iterator[str]
         if (cores := metrics.get(f"{name}.cpu_share.mean", 0.0)) >= BUSY_SHARE:
             yield f"probably the CPU of {name} ({cores:.2f} cores)"
     for name in (wl.BACKEND, *frontends(scenario)):
+        if (used := metrics.get(f"{name}.quota_share.mean", 0.0)) >= BUSY_SHARE or metrics.get(
+            f"{name}.throttled_share.mean", 0.0
+        ) >= THROTTLED_SHARE:
+            yield f"{name if name == wl.BACKEND else f'frontend {name}'} CPU quota ({used:.0%} used)"
         if (cores := metrics.get(f"{name}.cpu_share.mean", 0.0)) >= BUSY_SHARE:
             yield f"{name if name == wl.BACKEND else f'frontend {name}'} CPU ({cores:.2f} cores)"
     if (cores := metrics.get("generator.busiest_share.mean", 0.0)) >= BUSY_SHARE:

@@ -49,7 +49,7 @@ def import_network(
         typer.Option(
             min=2,
             max=MAX_BETWEEN,
-            help=f"Keep at most this many channels. Default with --node: {MAX_CHANNELS}.",
+            help=f"Keep at most this many channels. Default with --node: {MAX_CHANNELS}, and more in proportion to --max-nodes.",
         ),
     ] = None,
 ) -> None:
@@ -64,7 +64,9 @@ def import_network(
         fail(f"--node: {graph} names running nodes, of which none becomes the hub; leave it out")
     else:
         hub = find_node(content, node)
-        imported = convert(content, hub, max_nodes or MAX_NODES, max_channels or MAX_CHANNELS)
+        max_nodes = max_nodes or MAX_NODES
+        in_proportion = min(MAX_BETWEEN, max(MAX_CHANNELS, MAX_CHANNELS * max_nodes // MAX_NODES))
+        imported = convert(content, hub, max_nodes, max_channels or in_proportion)
         text, notes = text_of(imported.scenario, imported.notes, imported.node_ids), imported.notes
     scenario = load(graph, text=text)
     mode = "" if scenario.topology.nodes else " --world"

@@ -235,7 +235,7 @@ def cut(
     max_nodes: int,
     fits: Callable[[list[ImportedChannel]], bool],
 ) -> list[ImportedChannel]:
-    """The hub's largest peers, then the nodes that link most of them, as long as the result `fits`.
+    """The hub's largest peers, then the nodes that link most of them, then those further out, as long as the result `fits`.
 
     All channels among the chosen nodes are kept: without its competition the hub would earn too much.
     """
@@ -267,6 +267,13 @@ def cut(
     add((node for node, count in links.most_common() if count > 1), max_nodes)
     add(peers, max_nodes)
     add((node for node, _ in links.most_common()), max_nodes)
+    tried = {hub, *peers, *links}
+    while len(nodes) < max_nodes:
+        beyond = Counter(_other(each, node) for node in sorted(nodes) for each in of_node[node])
+        if not (further := [node for node, _ in beyond.most_common() if node not in tried]):
+            break
+        tried.update(further)
+        add(further, max_nodes)
     return kept
 
 

@@ -10,7 +10,9 @@ import tempfile
 from importlib.util import find_spec
 from pathlib import Path
 
-from lnsim.process.process import ExternalProgram, ProcessFailed, Supervisor
+import psutil
+
+from lnsim.process.process import ExternalProgram, ProcessFailed, ResourceUsage, Supervisor
 from node.backend.store.store import Store
 from node.errors import Refused
 
@@ -49,6 +51,7 @@ class PostgresServer:
         self._user = pwd.getpwnam(UNPRIVILEGED).pw_uid if os.getuid() == 0 else None
         self._directory = Path(tempfile.mkdtemp(prefix="lnsim-pg-"))  # a run's own is closed to other users
         self._data = self._directory / "data"
+        self._children_cpu_s: dict[int, float] = {}  # by each pid that the server has had
         self._changing = asyncio.Lock()  # outages may overlap
         self.url = f"postgresql://{USER}@/postgres?host={self._directory}"
 
@@ -85,6 +88,25 @@ class PostgresServer:
             elif not self._server.is_up:
                 self._server.stopping = False
                 await self._server.start()
+
+    @property
+    def pid(self) -> int | None:
+        return self._server.pid
+
+    def usage(self) -> ResourceUsage:
+        """With the process of each connection, also of those that have ended. Shared memory counts for each."""
+        own = self._server.usage()
+        cpu_s, rss_mb = 0.0, own.rss_mb
+        with contextlib.suppress(psutil.Error):
+            if (pid := self.pid) is not None:
+                ended = (server := psutil.Process(pid)).cpu_times()
+                cpu_s = ended.children_user + ended.children_system
+                for child in server.children():
+                    cpu_s += sum(child.cpu_times()[:2])
+                    rss_mb += child.memory_info().rss / 1e6
+                # One that ends between the two readings is in neither.
+                self._children_cpu_s[pid] = max(cpu_s, self._children_cpu_s.get(pid, 0.0))
+        return ResourceUsage(own.cpu_s + sum(self._children_cpu_s.values()), rss_mb, own.log_kb)
 
     def open(self) -> Store:
         """Create the schema, take the lease and open the store, before any backend runs."""

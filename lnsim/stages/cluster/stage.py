@@ -41,7 +41,7 @@ from lnsim.scenario.network import (
 )
 from lnsim.scenario.stage import LinkState, PeerGroup, StageChain, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
-from lnsim.stages.cluster import link_proxy
+from lnsim.stages.cluster import link_proxy, postgres
 from lnsim.stages.cluster.cpu_limits import CpuLimits
 from lnsim.stages.cluster.postgres import PostgresServer
 from lnsim.stages.cluster.slow_backend import ARGV as SLOW_ARGV
@@ -94,6 +94,8 @@ class ClusterStage(ProcessStage):
         self._others = PeerClusters(topology, listen)
         super().__init__(scenario, seed, recorder, say, host, directory)
         self._marks_told = 0
+        # A generator's one address stands for many. Only on loopback do misbehaving peers have others.
+        self._generators = LOOPBACK if listen == LOOPBACK or self._has(Rude) else "0.0.0.0/0"
         self.cluster = NodeUnderTest(
             self._place, topology.cluster.frontends, self._say, listen, self._supervisor
         )
@@ -299,7 +301,7 @@ class ClusterStage(ProcessStage):
         config: dict[str, Any] = {
             "backend": self._backend_links,
             "max_connections": self.scenario.topology.cluster.max_connections,
-            "limits_exempt": [LOOPBACK],  # all peers of a run connect from there, except the misbehaving ones
+            "limits_exempt": [self._generators],
             **self._serves_admin(name),
         }
         if self._links is not None:
@@ -398,6 +400,8 @@ class ClusterStage(ProcessStage):
         }
         single = (*self.frontends, *self._others.processes, CHAIN, LINKS)
         rows |= {name: [children[name]] for name in single if name in children}
+        if self._postgres is not None and postgres.NAME in children:
+            rows[postgres.NAME] = [self._postgres]
         of_tor = {} if self.onion is None else self.onion.rows()
         return {**rows, **of_tor, **self._neighbours.rows(), **super().rows()}
 

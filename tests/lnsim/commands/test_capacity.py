@@ -92,6 +92,8 @@ def test_a_scenario_without_one_rate_is_refused(load):
     [
         ({"backend.cpu_share.mean": 0.97, "machine.busy_share.mean": 1}, "backend CPU"),
         ({"backend.cpu_share.mean": 0.4, "f2.cpu_share.mean": 0.95}, "frontend f2 CPU"),
+        ({"backend.quota_share.mean": 0.98, "machine.busy_share.mean": 1}, "backend CPU quota"),
+        ({"f1.throttled_share.mean": 0.7, "machine.busy_share.mean": 1}, "frontend f1 CPU quota"),
         ({"generator.busiest_share.mean": 0.99}, "the load generator"),
         ({"machine.busy_share.mean": 0.99}, "this machine's CPU"),
         ({"payments.in_flight.max": 1_000}, "probably HTLC slots"),

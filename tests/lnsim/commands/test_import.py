@@ -195,3 +195,13 @@ def test_an_edited_scenario_is_not_overwritten(imported, tmp_path):
     (tmp_path / "mine.yaml").write_text("mine")
     assert imported(of_lnd())[0].exit_code == 2
     assert (tmp_path / "mine.yaml").read_text() == "mine"
+
+
+@pytest.mark.parametrize(("size", "max_nodes", "channels"), [(10, 50, 10), (10, 8, 7), (90, 90, 90)])
+def test_a_ring_is_kept_up_to_max_nodes(size, max_nodes, channels, tmp_path):
+    ids = {f"n{number}x": f"02{number:02x}" + "cd" * 31 for number in range(size)}
+    ring = [(f"n{number}x", f"n{(number + 1) % size}x", 1_000_000, 1, 2) for number in range(size)]
+    (graph := tmp_path / "ring.json").write_text(json.dumps(of_lnd(ring, ids)))
+    words = ["import", graph, tmp_path / "ring.yaml", "--node", "n0x", "--max-nodes", max_nodes]
+    assert CliRunner().invoke(app, list(map(str, words))).exit_code == 0
+    assert len(load(tmp_path / "ring.yaml").topology.channels) == channels

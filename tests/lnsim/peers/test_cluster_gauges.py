@@ -14,10 +14,10 @@ from lnsim.process.process import ResourceUsage
 class Alive:
     """A process that has not ended."""
 
-    pid, restarts, rss_mb, log_kb = 1, 0, 60.0, 0.0
+    pid, restarts, rss_mb, log_kb, cpu_s = 1, 0, 60.0, 0.0, 0.0
 
     def usage(self) -> ResourceUsage:
-        return ResourceUsage(0.0, self.rss_mb, self.log_kb)
+        return ResourceUsage(self.cpu_s, self.rss_mb, self.log_kb)
 
 
 class Bench:
@@ -61,6 +61,18 @@ def test_a_process_started_anew_counts_from_zero(bench):
         bench.now_s = float(now_s)
         bench.gauges.backend(info(commits), [])
     assert bench.values("backend.commits_per_s") == [10, 7]
+
+
+def test_a_failover_invents_no_cpu_time_and_loses_none(bench):
+    leader, standby = Alive(), Alive()
+    for bench.now_s, leader.pid, leader.cpu_s, standby.cpu_s in (
+        (0, 1, 9, 2),
+        (1, None, 9.25, 2.5),
+        (2, 3, 9.5, 2.75),
+    ):
+        bench.gauges.processes({"backend": [leader, standby]})
+    assert bench.values("backend.cpu_share") == [0.75, 0.5]
+    assert bench.values("backend.rss_mb") == [120, 60, 120]
 
 
 def test_a_log_that_grows_has_its_rate(bench):

@@ -14,6 +14,7 @@ from lnsim.scenario.model import ChannelsSpec, ClusterSpec, PeersSpec, Scenario,
 from lnsim.scenario.stage import LinkState
 from lnsim.scenario.workloads import LinkFault, Rude, SlowDisk
 from lnsim.stages.cluster.stage import ClusterStage
+from node.frontend.admission import ConnectionLimiter
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module")]
 
@@ -143,3 +144,11 @@ async def test_unknown_process_names_are_refused(stage):
 
 async def test_each_name_gets_its_own_rng_from_the_seed(stage):
     assert stage.random("a").random() == stage.random("a").random() != stage.random("b").random()
+
+
+async def test_generators_on_other_addresses_have_no_limit_for_each_address():
+    scenario = Scenario(duration_s=1, topology=SCENARIO.topology)
+    made = ClusterStage(scenario, 7, MetricsRecorder(lambda: 0.0), lambda *_: None, listen="127.0.0.2")
+    exempt = made._frontend_config("f1")["limits_exempt"]
+    await made.stop()
+    assert ConnectionLimiter(exempt, 1, 0.0).is_exempt("10.77.0.2:1")
