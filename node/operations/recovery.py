@@ -18,7 +18,7 @@ from node.config.loading import load_backend
 from node.errors import Invalid, Refused
 from node.inputs.text import printable
 from node.operations import setup_commands as launch
-from node.operations.daily import Yes, confirm_spending
+from node.operations.daily import CONNECT_ANSWER_S, Yes, confirm_spending
 from node.operations.database import become_owner
 from node.operations.node_options import declare
 from node.operations.wallet_upkeep import POLL_S, follow_rescan, for_core
@@ -309,7 +309,7 @@ def _connect(node: CommandClient, peers: Sequence[str]) -> list[str]:
     failures = []
     for each in peers:
         try:
-            node.connect(node_id=each)
+            node.within(CONNECT_ANSWER_S).connect(node_id=each)
         except Refused as error:
             failures.append(printable(f"--peer {each}: {error}"))
     return failures
