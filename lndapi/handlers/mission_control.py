@@ -16,6 +16,7 @@ IMPORTED_AT_ONCE = 200  # pairs: a request to the node has a size limit
 async def query_mission_control(
     node: HandlerContext, _: router_pb2.QueryMissionControlRequest
 ) -> router_pb2.QueryMissionControlResponse:
+    """The latest failures first. LND's order is random, and ln-service's suite asks until a failure leads."""
     return router_pb2.QueryMissionControlResponse(
         pairs=[
             router_pb2.PairHistory(
@@ -23,7 +24,7 @@ async def query_mission_control(
                 node_to=bytes.fromhex(view["target"]),
                 history=_history(view),
             )
-            for view in await node.api.pairs()
+            for view in sorted(await node.api.pairs(), key=lambda view: -view["failure_s"])
         ]
     )
 

@@ -208,3 +208,13 @@ async def test_outputs_may_hold_data_or_repeat_a_script(rig, lnd):
     sent = parse((await lnd("SendOutputs", sat_per_kw=1_000, outputs=outputs)).raw_tx)
     assert set(wanted) < {(each.sat, each.script) for each in sent.outputs}
     assert len(rig.ledger.rpc("getrawmempool")) == 1
+
+
+async def test_mission_control_lists_failures_first(rig, lnd):
+    alice, bob = rig.alice.node_id, rig.bob.node_id
+    pairs = [
+        {"node_from": alice, "node_to": bob, "history": {"success_time": 9, "success_amt_sat": 1}},
+        {"node_from": bob, "node_to": alice, "history": {"fail_time": 5, "fail_amt_sat": 2}},
+    ]
+    await lnd("XImportMissionControl", pairs=pairs)
+    assert [pair.node_from for pair in (await lnd("QueryMissionControl")).pairs] == [bob, alice]
