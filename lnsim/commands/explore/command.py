@@ -12,6 +12,7 @@ from typing import Annotated, NoReturn
 
 import typer
 
+from lnsim.commands.explore.pairs import Pair, never_drawn
 from lnsim.commands.explore.search import MAX_RUNS, Runs, SeedResult, ShrunkFailure, search, smallest
 from lnsim.commands.options import refusing
 from lnsim.commands.run.invocation import ScenarioSource
@@ -44,7 +45,7 @@ SpecPeer = Annotated[
 Unreached = Annotated[
     bool,
     typer.Option(
-        "--unreached", help="List the transitions of channels, splices and claims that no seed made."
+        "--unreached", help="List the transitions that no seed made, and the faults that never met."
     ),
 ]
 ShrinkRuns = Annotated[
@@ -192,9 +193,9 @@ def _explore_worlds(
     time, done, broken = TimeLeftEstimator(), 0, list[SeedResult]()
     if not json:
         typer.echo("the first seeds run", nl=False)
-    kind, reached = wallet.value if wallet else None, set[Transition]()
+    kind, reached, pairs = wallet.value if wallet else None, set[Transition](), set[Pair]()
     searching = search(
-        scenario, numbers, jobs, until_s, first_violations, kind, reached if unreached else None
+        scenario, numbers, jobs, until_s, first_violations, kind, reached if unreached else None, pairs
     )
     for tried in searching:
         done += 1
@@ -214,7 +215,7 @@ def _explore_worlds(
     elapsed_s = time.passed_s
     runs = first_violations if json else _told(first_violations)
     lines = [] if keep_going else [_tell(smallest(tried, runs), quiet=json) for tried in broken]
-    missing = list(map(str, missing_from(reached)))
+    missing, apart = list(map(str, missing_from(reached))), never_drawn(pairs)
     if json:
         summary = {
             "seeds": done,
@@ -223,13 +224,14 @@ def _explore_worlds(
             "reproduce": lines,
         }
         if unreached:
-            summary |= {"reached": sorted(map(str, reached)), "unreached": missing}
+            summary |= {"reached": sorted(map(str, reached)), "unreached": missing, "never_together": apart}
         typer.echo(json_format.dumps(summary))
     else:
         if unreached:
             typer.echo(
                 "\n  ".join((f"{len(reached)} transitions reached, and {len(missing)} not:", *missing))
             )
+            typer.echo("\n  ".join((f"{len(apart)} pairs never drawn together:", *apart)))
         typer.echo(f"{done} seeds, {len(broken)} broken, {elapsed_s:.0f} s")
     if broken:
         raise typer.Exit(BROKEN)

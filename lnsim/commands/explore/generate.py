@@ -18,6 +18,7 @@ from lnsim.commands.explore.emergencies import (
 )
 from lnsim.commands.explore.habits import habits
 from lnsim.commands.explore.host_faults import host_faults
+from lnsim.commands.explore.pairs import with_independent_faults
 from lnsim.commands.explore.parallel_channels import NEAR, parallel_channels
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import MIN_FULL_PER_KW, frontends, needs
@@ -89,6 +90,7 @@ FLOOD_SHARE = 0.2  # of seeds that disturb more than the backend: idle peers sen
 WALLETS_SHARE = 0.2  # of everyday networks with wallets that come and go
 LSPS2_SHARE = 0.4  # of these: they have no channel until their first payment buys one
 WALLETS = "wallets"
+QUIET = ("possible_payments", "interrupted_payments")  # these need a network without other faults
 OTHER, BEYOND = "other", "beyond"
 
 Draw = random.Random
@@ -325,10 +327,19 @@ def _payments(draw: Draw, channels: ChannelsSpec, groups: tuple[str, ...]) -> wl
 
 def with_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Scenario:
     """The scenario with faults of this seed beside its own workloads; `wallet` replaces the kind that it names."""
+    aimed = with_aimed_faults(scenario, seed, wallet)
+    # A reconnection would repair a bad adoption, and while blocks race past expiries any outage rightly closes channels.
+    if (has_adoptions(seed) and IDLE in scenario.topology.peers) or any(_expiries(scenario, seed)):
+        return aimed
+    return with_independent_faults(aimed, seed)
+
+
+def with_aimed_faults(scenario: Scenario, seed: int, wallet: str | None = None) -> Scenario:
+    """Only the faults that are chosen for its situation."""
     is_bounded, is_adopting = is_emergency(scenario.workloads), False
     if wallet is not None:
         scenario = with_wallet(scenario, wallet)
-    if needs(scenario, wl.PossiblePayments) or has_calm_areas(scenario):  # both need a quiet network
+    if any(wl.tag_of(each) in QUIET for each in scenario.workloads) or has_calm_areas(scenario):
         return msgspec.structs.replace(scenario, seed=seed, modes=("world",))
     end_s = max(FIRST_FAULT_S, scenario.duration_s - CALM_S)
     if needs(scenario, wl.EdgeCases):

@@ -13,6 +13,7 @@ from msgspec import Struct
 
 from lnsim.commands.explore import short_runs
 from lnsim.commands.explore.generate import has_calm_areas, scenario_of, with_faults, with_wallet
+from lnsim.commands.explore.pairs import Pair, pairs_of
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import Scenario, Topology
@@ -50,7 +51,7 @@ class SeedRun(NamedTuple):
 
 
 def try_seed(base: Scenario | None, seed: int, run: Runs, wallet: str | None = None) -> SeedResult:
-    """Faults of this seed on top of the scenario; or its short run, if it has one, and its network."""
+    """Faults of this seed on top of the scenario; or its short run and its network."""
     (result,) = search(base, iter((seed,)), 1, None, run, wallet)
     return result
 
@@ -63,8 +64,9 @@ def search(
     run: Runs,
     wallet: str | None = None,
     reached: "set[Transition] | None" = None,
+    pairs: set[Pair] | None = None,
 ) -> Generator[SeedResult, None, None]:
-    """Yield each seed's result as it ends, and add its transitions to `reached`.
+    """Yield each seed's result as it ends, and add its transitions to `reached` and its pairs of workloads to `pairs`.
 
     Closing the generator stops the seeds that still run.
     """
@@ -80,12 +82,14 @@ def search(
         for (seed, is_short), result in results:
             if reached is not None:
                 reached |= result.transitions
+            if pairs is not None:
+                pairs |= pairs_of(result.scenario)
             if seed in broken:
                 continue
             if result.complaints:
                 broken.add(seed)
                 yield result
-            elif base is not None or not short_runs.among([seed]):
+            elif base is not None:
                 yield result
             elif earlier := passed_once.pop(seed, None):
                 yield earlier if is_short else result

@@ -1,10 +1,14 @@
-"""Records which transitions the channels, splices and claims of a run make, and lists those that no run has made."""
+"""Records which transitions the channels, claims, links, sessions and leases of a run make, and lists those that no run has made."""
 
-from collections.abc import Collection, Iterator
-from contextlib import contextmanager
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Iterator
+from contextlib import ExitStack, contextmanager
+from typing import Any, NamedTuple
 
 from node.backend.channels import channels
+from node.backend.link.links import FrontendLink
+from node.backend.link.session import Session
+from node.backend.peers.switchboard import Switchboard
+from node.backend.store.lease_deadline import LeaseTimer
 from node.channel.effects import Effects
 from node.channel.events import ChannelInput
 from node.channel.model import Channel
@@ -12,6 +16,7 @@ from node.channel.onchain.claims import claims
 from node.channel.parameters import ChannelAcceptanceLimits
 from node.channel.step import step
 from node.crypto.derivation import ChannelKeys
+from node.wire.ids import NodeId
 
 NONE = "none"
 CLOSES = ("mutual", "local", "remote", "remote_next", "revoked", "own_old", "future")
@@ -51,6 +56,9 @@ EXPECTED = {
         "lock_sent": NONE,
         "lock_received": NONE,
     },
+    "link": {NONE: "up", "superseded": "up", "up": NONE, "silent": NONE},
+    "session": {"up": "held none", "held": "up none"},
+    "lease": {NONE: "held", "held": "none", "expired": "held lost"},
     **{f"{kind} close": {NONE: "confirmed", "confirmed": NONE} for kind in CLOSES},
     **{f"{what} claim": {NONE: "open", "open": "spent none", "spent": "open"} for what in CLAIMS},
 }
@@ -87,10 +95,53 @@ def recording(reached: set[Transition]) -> Iterator[None]:
         return after, effects
 
     vars(channels)["step"] = recorded
-    try:
+    with ExitStack() as undo:
+        undo.callback(vars(channels).update, step=step)
+        for subject, owner, methods, state in (
+            ("link", Switchboard, ("link_up", "link_down"), _link_state),
+            ("session", Switchboard, ("lost", "adopt", "_give_up"), _session_state),
+            ("lease", LeaseTimer, ("extend", "resign", "lose"), _lease_state),
+        ):
+            for name in methods:
+                undo.callback(setattr, owner, name, method := getattr(owner, name))
+                setattr(owner, name, _observed(method, subject, state, reached))
         yield
-    finally:
-        vars(channels)["step"] = step
+
+
+def _observed(
+    method: Callable[..., Any], subject: str, state: Callable[..., str], reached: set[Transition]
+) -> Callable[..., Any]:
+    def call(*arguments: Any, **options: Any) -> Any:
+        before, result = state(*arguments), method(*arguments, **options)
+        if (after := state(*arguments)) != before:
+            reached.add(Transition(subject, before, after))
+        return result
+
+    return call
+
+
+def _link_state(board: Switchboard, link: FrontendLink) -> str:
+    if (current := board.links.get(link.frontend_id)) is not link:
+        return NONE if current is None else "superseded"
+    return "silent" if link.silent else "up"
+
+
+def _session_state(board: Switchboard, whose: Session | NodeId, *_: object) -> str:
+    node_id = whose.node_id if isinstance(whose, Session) else whose
+    return "held" if board.is_held(node_id) else "up" if board.session_of(node_id) else NONE
+
+
+def _lease_state(lease: LeaseTimer, *_: object) -> str:
+    fields = vars(lease)
+    return (
+        "lost"
+        if fields["_lost"]
+        else "held"
+        if lease.left_s
+        else "expired"
+        if fields["_deadline_s"]
+        else NONE
+    )
 
 
 def _transitions(before: Channel, after: Channel, keys: ChannelKeys) -> Iterator[Transition]:

@@ -32,10 +32,10 @@ def test_a_worker_that_dies_is_a_finding_and_closing_ends_the_others():
 
 
 def short_run_ends_last(marker, violations, scenario, seed):
-    """The other worker takes seed 7 only after the first seed's network has ended."""
-    if seed == 7:
+    """The other worker takes the network of seed 7 only after the first seed's network has ended."""
+    if seed == 7 and scenario != short_run(7):
         marker.touch()
-    elif scenario == short_run(seed):
+    elif scenario == short_run(2):
         block_until(marker.exists)
         return violations
     return ()

@@ -26,7 +26,9 @@ def with_areas(*areas):
 @pytest.mark.parametrize("first", [0, 33, 1_007])
 def test_any_ten_seeds_have_every_area_in_a_scenario_that_a_file_can_hold(first, tmp_path):
     scenarios = [short_run(seed) for seed in among(range(first, first + 10))]
-    assert {area for each in scenarios for area in each.workloads[0].areas} >= set(wl.CALM_AREAS)
+    assert {area for each in scenarios for area in getattr(each.workloads[0], "areas", ())} >= set(
+        wl.CALM_AREAS
+    )
     for scenario in scenarios:
         (tmp_path / "explore.yaml").write_text(dump(scenario))
         assert load(tmp_path / "explore.yaml") == scenario
@@ -60,7 +62,7 @@ def test_an_area_that_the_scenario_cannot_run_is_refused(areas, words):
 
 
 @pytest.mark.exploration
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [*range(4), 7, 8])
 def test_the_node_passes(seed):
     assert first_violations(short_run(seed), seed) == ()
 

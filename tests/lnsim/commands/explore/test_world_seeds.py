@@ -2,7 +2,7 @@
 
 import pytest
 
-from lnsim.commands.explore.generate import scenario_of, with_faults
+from lnsim.commands.explore.generate import scenario_of, with_aimed_faults
 from lnsim.commands.explore.world import first_violations
 
 pytestmark = pytest.mark.exploration
@@ -19,4 +19,4 @@ SEEDS = (1, *range(3, 8), 9, 12, 14, 18, 21, 29, 33, 43, 101, 131, 161, 268)
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_is_lost(seed):
-    assert first_violations(with_faults(scenario_of(seed), seed), seed) == ()
+    assert first_violations(with_aimed_faults(scenario_of(seed), seed), seed) == ()
