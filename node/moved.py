@@ -360,6 +360,7 @@ MOVED: dict[str, str | tuple[str, ...]] = {
     "node.operations.doctor.command": "node.operations.doctor_command",
     "node.operations.doctor_backend": ("node.doctor.backend", "node.doctor.database"),
     "node.operations.doctor_tor": "node.doctor.tor",
+    "node.operations.durations": "node.inputs.durations",
     "node.operations.finding": "node.doctor.finding",
     "node.operations.host_services": "node.install.host_services",
     "node.operations.launch": "node.install",

@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from node.access.command_client import CommandClient
+from node.inputs.durations import seconds
 from node.operations import (
     coins,
     daily,
@@ -35,7 +36,6 @@ from node.operations import render_commands as render
 from node.operations import setup_commands as launch
 from node.operations.daily import PIPED_WIDTH
 from node.operations.doctor_command import doctor
-from node.operations.durations import seconds
 from node.operations.node_options import with_node_options
 from node.schema.cluster import ClusterInfo
 

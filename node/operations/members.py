@@ -12,9 +12,9 @@ import typer
 from node import certs
 from node.access.command_client import CommandClient
 from node.errors import FatalError, Invalid
+from node.inputs.durations import seconds
 from node.inputs.text import printable
 from node.operations.daily import PIPED_WIDTH
-from node.operations.durations import seconds
 from node.operations.node_options import with_node_options
 from node.schema.cluster import FormerMember, MembershipInfo, TokenRole
 

@@ -12,6 +12,7 @@ import typer
 from node.access.command_client import CommandClient
 from node.errors import Invalid, Refused
 from node.inputs.amounts import parse_msat
+from node.inputs.durations import seconds
 from node.inputs.text import quoted
 from node.operations.daily import (
     AMOUNT_HELP,
@@ -28,7 +29,6 @@ from node.operations.daily import (
     print_table,
     waiting,
 )
-from node.operations.durations import seconds
 from node.operations.node_options import with_node_options
 from node.payment.bolt12 import pasted
 from node.schema.invoices import Bolt11Info

@@ -10,11 +10,11 @@ import typer
 
 from node.access.command_client import CommandClient
 from node.errors import Invalid
+from node.inputs.durations import seconds
 from node.inputs.text import csv_cell, printable, quoted
 from node.operations.accounts import DAY_S, LEDGER_ANSWER_S
 from node.operations.aliases import peer_label
 from node.operations.daily import AsJson, channel_name, format_sat, print_json, print_table
-from node.operations.durations import seconds
 from node.operations.history import MONTH_DAYS
 from node.operations.node_options import with_node_options
 from node.operations.uptime import uptime_text

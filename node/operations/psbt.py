@@ -11,6 +11,7 @@ import typer
 from node.access.command_client import CommandClient
 from node.bitcoin.psbt import MAGIC
 from node.errors import Invalid
+from node.inputs.durations import seconds
 from node.inputs.files import decode_text
 from node.inputs.json_files import parse_json
 from node.operations.aliases import Aliases
@@ -25,7 +26,6 @@ from node.operations.daily import (
     print_opened,
     print_table,
 )
-from node.operations.durations import seconds
 from node.operations.node_options import with_node_options
 from node.schema.opening import PsbtOpen
 

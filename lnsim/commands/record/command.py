@@ -12,7 +12,7 @@ from lnsim.commands.record.history import LndRestAccess, from_lnd, from_node
 from lnsim.commands.record.replay import scenario_of
 from lnsim.scenario.load import dump
 from node.access.command_client import CommandClient
-from node.operations.durations import seconds
+from node.inputs.durations import seconds
 from node.operations.node_options import with_node_options
 
 LND = Path("~/.lnd")

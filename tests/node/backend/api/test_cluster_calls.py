@@ -9,8 +9,8 @@ from rich.console import Console
 from node.backend.api.handlers import cluster
 from node.backend.graph.graph_ages import GraphLagTracker
 from node.errors import Refused
+from node.inputs.durations import seconds
 from node.link import messages as m
-from node.operations.durations import seconds
 from node.operations.frontend_table import frontends
 
 
