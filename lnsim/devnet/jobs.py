@@ -29,8 +29,8 @@ from lnsim.scenario.model import MAX_DURATION_S, OURS, ChannelsSpec, PeersSpec, 
 from lnsim.scenario.network import SinglePeerSpec, feature_settings, node_names
 from lnsim.scenario.rules import CAPABILITIES, KEPT, Capability, unmet
 from lnsim.scenario.stage import RUDE, PeerGroup
-from lnsim.scenario.values import seconds_of
 from node.errors import Invalid, Refused
+from node.inputs.durations import seconds
 from node.inputs.text import quoted
 from node.inputs.yaml_files import parse_yaml
 
@@ -47,12 +47,7 @@ SILENCING = wl.PeerOffline | wl.Wallets | wl.Withhold | wl.StuckHtlcs | wl.Negot
 
 def parse_duration(text: str, field: str, least_s: float) -> float:
     """Raises Invalid."""
-    seconds = seconds_of(text.strip()) or seconds_of(f"{text.strip()}s")
-    if seconds is None or not least_s <= seconds <= MAX_DURATION_S:
-        raise Invalid(
-            f"{field}: {quoted(text)} is not a duration from {least_s:g} s to a day; write 30s or 5min"
-        )
-    return seconds
+    return seconds(text, field, least_s, MAX_DURATION_S)
 
 
 def plan_job(network: KeptNetwork, command: Run) -> Scenario:

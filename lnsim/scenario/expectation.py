@@ -6,9 +6,10 @@ import re
 from msgspec import Struct
 
 from lnsim.metrics.recorder import TimeWindow
-from lnsim.scenario.values import per_second, seconds_of
+from lnsim.scenario.values import per_second
 from node.errors import Refused
 from node.inputs.amounts import parse_msat
+from node.inputs.durations import seconds_of
 
 COMPARISONS = {
     ">=": operator.ge,

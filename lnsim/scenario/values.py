@@ -9,25 +9,10 @@ from typing import Any
 from msgspec import inspect
 
 from node.errors import Invalid
+from node.inputs.durations import DURATION, NUMBER, SECONDS_PER, TIME_UNIT, seconds_of
 from node.inputs.text import quoted
 from node.inputs.yaml_fields import alternatives
 
-SECONDS_PER = {
-    unit: Decimal(seconds)
-    for units, seconds in (
-        (("us", "µs"), "0.000001"),
-        (("ms",), "0.001"),
-        (("s", "sec", "secs", "second", "seconds"), "1"),
-        (("m", "min", "mins", "minute", "minutes"), "60"),
-        (("h", "hour", "hours"), "3600"),
-        (("d", "day", "days"), "86400"),
-    )
-    for unit in units
-}
-NUMBER = r"[0-9]{1,12}(?:_[0-9]{3})*(?:\.[0-9]{1,12})?|\.[0-9]{1,12}"
-TIME_UNIT = "|".join(sorted(SECONDS_PER, key=len, reverse=True))
-PART = re.compile(rf"({NUMBER}) ?({TIME_UNIT})")
-DURATION = re.compile(rf"(?:(?:{NUMBER}) ?(?:{TIME_UNIT}) ?){{1,4}}")  # 1m30s
 RATE = re.compile(rf"({NUMBER})(k?) ?(?:/| per ) ?({TIME_UNIT})")
 PERCENT = re.compile(rf"({NUMBER}) ?%")
 PLAIN = re.compile(r"[-+]?[0-9._:]+(?:[eE][-+]?[0-9]+)?")  # `resolve` reads these, or says why not
@@ -39,13 +24,6 @@ EXAMPLES = {
 }
 
 _type_info = cache(inspect.type_info)
-
-
-def seconds_of(text: str) -> float | None:
-    """The seconds in a duration with a unit; None for any other text."""
-    if not DURATION.fullmatch(text):
-        return None
-    return float(sum(Decimal(number) * SECONDS_PER[unit] for number, unit in PART.findall(text)))
 
 
 def per_second(text: str) -> float | None:

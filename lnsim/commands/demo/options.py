@@ -24,6 +24,7 @@ from lnsim.scenario.model import (
 from lnsim.scenario.network import SinglePeerSpec
 from lnsim.scenario.workloads import HUB, Payments
 from node.errors import Refused
+from node.inputs.durations import seconds
 
 NAMES = (
     "alice",
@@ -41,7 +42,6 @@ NAMES = (
 )
 MAX_FRONTENDS = 8
 TOR = "tor"  # what can be killed beside the node's processes
-UNIT_S = {"ms": 0.001, "s": 1, "": 1, "m": 60, "h": 3_600}
 CAPACITY_SAT = 1_000_000  # little enough for balances to be seen moving
 AMOUNT_MSAT = (1_000, 60_000_000)
 MAX_DIALLED = 3  # peers that the hub dials and opens a channel with; the others do so themselves
@@ -132,10 +132,7 @@ def star(names: Sequence[str], through: str = DIRECT) -> Topology:
 
 def duration(text: str) -> float:
     """Seconds in "20s", "1.5m", "2h" or "20". Raises Refused."""
-    match = re.fullmatch(r"(\d+(?:\.\d+)?)(ms|s|m|h|)", text.strip())
-    if not match or float(match[1]) == 0:
-        raise Refused(f'"{text}" is not a duration; use 20s, 5m or 1h')
-    return float(match[1]) * UNIT_S[match[2]]
+    return seconds(text, least_s=1e-6)
 
 
 def fault(text: str) -> ScheduledKill:

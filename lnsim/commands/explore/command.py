@@ -3,7 +3,6 @@
 import itertools
 import json as json_format
 import os
-import re
 import shlex
 from collections.abc import Iterator
 from enum import Enum
@@ -21,12 +20,11 @@ from lnsim.scenario.load import dump
 from lnsim.scenario.model import Scenario
 from lnsim.scenario.running import check_simulated
 from node.errors import Refused
+from node.inputs.durations import seconds
 
 BROKEN = 1
 SHRINK_RUNS = 30
 NO_FILE_WITH_STORIES = "--against: takes no file and no --wallet; replay a story with `lnsim run FILE`"
-TIME = re.compile(r"(\d+(?:\.\d+)?)(s|m|h)")
-SECONDS = {"s": 1, "m": 60, "h": 3_600}
 
 
 Against = Annotated[
@@ -107,7 +105,7 @@ def explore(
     With --against, play random stories between real nodes instead.
     """
     with refusing():
-        until_s = _seconds(time_) if time_ else None
+        until_s = seconds(time_, "--time") if time_ else None
         seeds = 100 if seeds is None and until_s is None else seeds
         numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
         _check_modes(
@@ -311,10 +309,3 @@ def _size(scenario: Scenario) -> str:
     peers = sum(spec.count for spec in scenario.topology.peers.values())
     frontends = scenario.topology.cluster.frontends
     return f"{len(scenario.workloads)} workloads, {peers} peers, {frontends} frontends, {scenario.duration_s:g} s"
-
-
-def _seconds(text: str) -> float:
-    found = TIME.fullmatch(text)
-    if found is None:
-        raise Refused(f"--time {text}: write it as 60s, 10m or 2h")
-    return float(found[1]) * SECONDS[found[2]]

@@ -17,13 +17,14 @@ from node.errors import Refused
 
 
 @pytest.mark.parametrize(
-    ("text", "seconds"), [("20s", 20), ("20", 20), ("1.5m", 90), ("250ms", 0.25), ("1h", 3600)]
+    ("text", "seconds"),
+    [("20s", 20), ("20", 20), ("1.5m", 90), ("250ms", 0.25), ("1h", 3600), ("10min", 600)],
 )
 def test_a_duration_is_parsed(text: str, seconds: float) -> None:
     assert duration(text) == seconds
 
 
-@pytest.mark.parametrize("text", ["", "0s", "-1s", "soon", "5d"])
+@pytest.mark.parametrize("text", ["", "0s", "-1s", "soon", "5x"])
 def test_what_is_no_duration_is_refused(text: str) -> None:
     with pytest.raises(Refused, match="use 20s"):
         duration(text)

@@ -62,6 +62,7 @@ def test_who_is_not_there_is_named_with_who_is():
 
 def test_times_as_people_write_them():
     assert [seconds(text) for text in ("60s", "5m", "1h", "2.5")] == [60, 300, 3600, 2.5]
+    assert [seconds(text) for text in ("10min", "1h30m", "2 days", "1e3")] == [600, 5_400, 172_800, 1_000]
     for text in ("", "s", "-1s", "soon", "nan", "infs"):
         with pytest.raises(Refused, match="is not a duration"):
             seconds(text)
