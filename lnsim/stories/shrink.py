@@ -5,30 +5,22 @@ from collections.abc import Awaitable, Callable, Iterator
 
 from msgspec.structs import replace
 
+from lnsim.scenario.shrinker import MAX_SHRINK_S, Shrinker
 from lnsim.stories import model as m
 from lnsim.stories.model import Step, Story
 
-MAX_SHRINK_S = 600.0  # no further run begins after this; a failing one waits minutes for its timeouts
-
 
 async def shrink(
-    story: Story, failing_part: Callable[[Story], Awaitable[Story | None]], max_runs: int
+    story: Story,
+    failing_part: Callable[[Story], Awaitable[Story | None]],
+    max_runs: int,
+    within_s: float = MAX_SHRINK_S,
 ) -> Story:
     """The smallest story found. `failing_part` plays one, and returns it up to the step at which it fails alike."""
-    tried, now = {story}, asyncio.get_running_loop().time
-    until_s = now() + MAX_SHRINK_S
-    while True:
-        for candidate in _smaller(story):
-            if candidate in tried:
-                continue
-            if len(tried) > max_runs or now() >= until_s:
-                return story
-            tried.add(candidate)
-            if (failing := await failing_part(candidate)) is not None:
-                tried.add(story := failing)
-                break
-        else:
-            return story
+    shrinker = Shrinker(story, _smaller, max_runs, within_s, asyncio.get_running_loop().time)
+    for candidate in shrinker:
+        shrinker.smallest = await failing_part(candidate) or shrinker.smallest
+    return shrinker.smallest
 
 
 def _smaller(story: Story) -> Iterator[Story]:

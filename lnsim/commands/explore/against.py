@@ -14,6 +14,7 @@ from msgspec import Struct
 from lnsim.commands.options import FALLS_SHORT
 from lnsim.process.loop import run
 from lnsim.process.waiting import all_of
+from lnsim.scenario.shrinker import MAX_SHRINK_S
 from lnsim.stories.draw import draw_story
 from lnsim.stories.implementations import OURS
 from lnsim.stories.model import Story, check_implementation, describe, dump, load
@@ -34,6 +35,7 @@ class StorySearch(Struct, frozen=True, kw_only=True):
     keep_going: bool
     shrink_runs: int
     as_json: bool
+    shrink_s: float = MAX_SHRINK_S
 
 
 def explore_stories(search: StorySearch, seeds: Iterator[int]) -> None:
@@ -123,7 +125,7 @@ class StoryExplorer:
             _save(smallest, name)  # in case of Ctrl-C
             return result.played_part
 
-        await shrink(failure.played_part, failing_part, self._search.shrink_runs)
+        await shrink(failure.played_part, failing_part, self._search.shrink_runs, self._search.shrink_s)
         command = _save(smallest, name)
         self._say(f"{dump(smallest.played_part)}reproduce with: {command}")
         return command

@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterator
 from enum import Enum
 from pathlib import Path
-from typing import Annotated, NoReturn
+from typing import Annotated, Any, NoReturn
 
 import typer
 
@@ -50,6 +50,7 @@ ShrinkRuns = Annotated[
     int | None,
     typer.Option(min=0, help=f"With --against: the most replays for shrinking. Default: {SHRINK_RUNS}."),
 ]
+ShrinkTime = Annotated[str, typer.Option(help="Start no run for shrinking after this time.")]
 
 
 class WalletKind(Enum):
@@ -99,6 +100,7 @@ def explore(
     shrink_runs: ShrinkRuns = None,
     spec_peer: SpecPeer = False,
     unreached: Unreached = False,
+    shrink_time: ShrinkTime = "10min",
 ) -> None:
     """Run deterministic simulations with random faults over many seeds, and shrink the first failure.
 
@@ -106,6 +108,7 @@ def explore(
     """
     with refusing():
         until_s = seconds(time_, "--time") if time_ else None
+        shrink_s = seconds(shrink_time, "--shrink-time")
         seeds = 100 if seeds is None and until_s is None else seeds
         numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
         _check_modes(
@@ -118,37 +121,31 @@ def explore(
         )
         if not against and (embedded_chain or shrink_runs is not None):
             raise Refused("--embedded-chain, --shrink-runs: apply only to stories; add --against")
+        shared: dict[str, Any] = {"jobs": jobs, "until_s": until_s, "keep_going": keep_going, "as_json": json}
         if against:
             if file is not None or wallet is not None:
                 raise Refused(NO_FILE_WITH_STORIES)
             from lnsim.commands.explore import against as stories  # noqa: PLC0415 - all drivers
 
-            options = stories.StorySearch(
-                against=against,
-                jobs=jobs,
-                until_s=until_s,
-                embedded_chain=embedded_chain,
-                keep_going=keep_going,
-                shrink_runs=SHRINK_RUNS if shrink_runs is None else shrink_runs,
-                as_json=json,
-            )
-            stories.explore_stories(options, numbers)
+            runs = SHRINK_RUNS if shrink_runs is None else shrink_runs
+            shared |= {"embedded_chain": embedded_chain, "shrink_runs": runs, "shrink_s": shrink_s}
+            stories.explore_stories(stories.StorySearch(against=against, **shared), numbers)
             return
+        kind = wallet.value if wallet else None
         if opponent:
-            _fight(
-                numbers,
-                jobs,
-                until_s,
-                wallet,
-                on_core=core,
-                checks_forecast=forecast,
-                keep_going=keep_going,
-                as_json=json,
-            )
+            _fight(numbers, wallet=kind, on_core=core, checks_forecast=forecast, **shared)
         if spec_peer:
-            _face_spec_peer(numbers, jobs, until_s, wallet, keep_going=keep_going, as_json=json)
+            _face_spec_peer(numbers, wallet=kind, **shared)
         _explore_worlds(
-            file, numbers, seeds, until_s, jobs, wallet, keep_going=keep_going, json=json, unreached=unreached
+            file,
+            numbers,
+            seeds,
+            until_s,
+            jobs,
+            wallet,
+            shrink_s=None if keep_going else shrink_s,
+            json=json,
+            unreached=unreached,
         )
 
 
@@ -177,11 +174,11 @@ def _explore_worlds(
     jobs: int,
     wallet: WalletKind | None,
     *,
-    keep_going: bool,
+    shrink_s: float | None,
     json: bool,
     unreached: bool,
 ) -> None:
-    """Raises Refused."""
+    """Without `shrink_s` it goes on after a failure. Raises Refused."""
     from lnsim.commands.explore.transitions import Transition, missing_from  # noqa: PLC0415 - as the next
     from lnsim.commands.explore.world import first_violations  # noqa: PLC0415 - a whole node, which no other command waits for
 
@@ -201,7 +198,7 @@ def _explore_worlds(
             broken.append(tried)
             typer.echo(f"\nseed {tried.seed}: {'; '.join(tried.complaints)}", err=json)
             typer.echo(f"  as it is: {_write(tried.scenario, tried.seed)}", err=json)
-            if not keep_going:
+            if shrink_s is not None:
                 break
         elif not json:
             share = max(done / seeds if seeds else 0.0, time.passed_s / until_s if until_s else 0.0)
@@ -212,7 +209,9 @@ def _explore_worlds(
         typer.echo()
     elapsed_s = time.passed_s
     runs = first_violations if json else _told(first_violations)
-    lines = [] if keep_going else [_tell(smallest(tried, runs), quiet=json) for tried in broken]
+    lines = (
+        [] if shrink_s is None else [_tell(smallest(tried, runs, shrink_s), quiet=json) for tried in broken]
+    )
     missing, apart = list(map(str, missing_from(reached))), never_drawn(pairs)
     if json:
         summary = {
@@ -235,45 +234,16 @@ def _explore_worlds(
         raise typer.Exit(BROKEN)
 
 
-def _fight(
-    seeds: Iterator[int],
-    jobs: int,
-    until_s: float | None,
-    wallet: WalletKind | None,
-    *,
-    on_core: bool,
-    checks_forecast: bool,
-    keep_going: bool,
-    as_json: bool,
-) -> NoReturn:
+def _fight(seeds: Iterator[int], **options: Any) -> NoReturn:
     from lnsim.commands.explore.opponent import OpponentSearch, explore_opponent  # noqa: PLC0415 - a whole node
 
-    options = OpponentSearch(
-        jobs=jobs,
-        until_s=until_s,
-        wallet=wallet.value if wallet else None,
-        on_core=on_core,
-        checks_forecast=checks_forecast,
-        keep_going=keep_going,
-        as_json=as_json,
-    )
-    raise typer.Exit(0 if explore_opponent(options, seeds) else BROKEN)
+    raise typer.Exit(0 if explore_opponent(OpponentSearch(**options), seeds) else BROKEN)
 
 
-def _face_spec_peer(
-    seeds: Iterator[int],
-    jobs: int,
-    until_s: float | None,
-    wallet: WalletKind | None,
-    *,
-    keep_going: bool,
-    as_json: bool,
-) -> NoReturn:
+def _face_spec_peer(seeds: Iterator[int], **options: Any) -> NoReturn:
     from lnsim.commands.explore.spec_peer import explore_spec_peer  # noqa: PLC0415 - a whole node
 
-    kind = wallet.value if wallet else None
-    is_clean = explore_spec_peer(seeds, jobs, until_s, kind, keep_going=keep_going, as_json=as_json)
-    raise typer.Exit(0 if is_clean else BROKEN)
+    raise typer.Exit(0 if explore_spec_peer(seeds, **options) else BROKEN)
 
 
 def _told(run: Runs) -> Runs:

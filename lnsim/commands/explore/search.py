@@ -8,20 +8,24 @@ from functools import partial
 from itertools import chain, islice, takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
-import msgspec
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lnsim.commands.explore import short_runs
 from lnsim.commands.explore.generate import has_calm_areas, scenario_of, with_faults, with_wallet
 from lnsim.commands.explore.pairs import Pair, pairs_of
+from lnsim.commands.explore.seed_runs import run_each
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import check
 from lnsim.scenario.model import Scenario, Topology
 from lnsim.scenario.rules import rules_of
+from lnsim.scenario.shrinker import MAX_SHRINK_S, Shrinker
 from node.errors import Refused
 
 if TYPE_CHECKING:
     from lnsim.commands.explore.transitions import Transition
+
+MAX_RUNS = 60  # of one shrinking: each is a whole run
 
 Runs = Callable[[Scenario, int], tuple[str, ...]]  # one simulation: its violations, if any
 
@@ -78,7 +82,11 @@ def search(
         if each.seed not in broken
     )
     try_one = partial(_try, base, run, wallet, records_transitions=reached is not None)
-    with closing(_results(try_one, due, jobs, partial(_drawn, base, wallet))) as results:
+
+    def failed(which: SeedRun, violations: tuple[str, ...]) -> SeedResult:
+        return SeedResult(which.seed, _drawn(base, wallet, which), violations)
+
+    with closing(run_each(try_one, failed, due, jobs)) as results:
         for (seed, is_short), result in results:
             if reached is not None:
                 reached |= result.transitions
@@ -111,28 +119,6 @@ def _in_order(
                 yield each
 
 
-def _results(
-    try_one: Callable[[SeedRun], SeedResult],
-    due: Iterator[SeedRun],
-    jobs: int,
-    drawn: Callable[[SeedRun], Scenario],
-) -> Generator[tuple[SeedRun, SeedResult], None, None]:
-    if jobs == 1:
-        yield from ((each, try_one(each)) for each in due)
-        return
-    from lnsim.process.spawn import WorkerDied, in_pool  # noqa: PLC0415 - every command imports this module
-
-    with closing(in_pool(try_one, due, jobs)) as results:
-        for each, tried in results:
-            if isinstance(tried, WorkerDied):
-                yield (
-                    each,
-                    SeedResult(each.seed, drawn(each), (f"its process ended with status {tried.status}",)),
-                )
-            else:
-                yield each, tried
-
-
 def _try(
     base: Scenario | None, run: Runs, wallet: str | None, which: SeedRun, *, records_transitions: bool
 ) -> SeedResult:
@@ -153,45 +139,15 @@ def _drawn(base: Scenario | None, wallet: str | None, which: SeedRun) -> Scenari
     return with_faults(scenario_of(which.seed) if base is None else base, which.seed, wallet)
 
 
-def smallest(tried: SeedResult, run: Runs) -> ShrunkFailure:
-    """The smallest scenario found that has the same failure."""
-    last = tried.complaints
-
-    def fails(scenario: Scenario) -> bool:
-        nonlocal last
+def smallest(tried: SeedResult, run: Runs, within_s: float = MAX_SHRINK_S) -> ShrunkFailure:
+    """The smallest scenario found that still fails."""
+    last, shrinker = tried.complaints, Shrinker(tried.scenario, _smaller, MAX_RUNS, within_s)
+    for candidate in shrinker:
         with suppress(Refused):
-            check(scenario)
-            if violations := run(scenario, tried.seed):
-                last = violations
-                return True
-        return False
-
-    scenario, runs = shrink(tried.scenario, fails)
-    return ShrunkFailure(tried.seed, msgspec.structs.replace(scenario, seed=tried.seed), last, runs)
-
-
-# Shrinking a failing scenario.
-
-MAX_RUNS = 60  # of one shrinking: each is a whole run
-
-Fails = Callable[[Scenario], bool]
-replace = msgspec.structs.replace
-
-
-def shrink(scenario: Scenario, fails: Fails) -> tuple[Scenario, int]:
-    """The smallest found, and how many runs it took; each step is kept only if it still fails."""
-    runs = 0
-    found = True
-    while found and runs < MAX_RUNS:
-        found = False
-        for smaller in _smaller(scenario):
-            if runs == MAX_RUNS:
-                break
-            runs += 1
-            if fails(smaller):
-                scenario, found = smaller, True
-                break
-    return scenario, runs
+            check(candidate)
+            if violations := run(candidate, tried.seed):
+                last, shrinker.smallest = violations, candidate
+    return ShrunkFailure(tried.seed, replace(shrinker.smallest, seed=tried.seed), last, len(shrinker.tried))
 
 
 def _smaller(scenario: Scenario) -> Iterator[Scenario]:

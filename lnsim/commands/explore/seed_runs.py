@@ -1,4 +1,4 @@
-"""Runs seeds that are not scenarios, in this process or in several, until the time is up."""
+"""Runs seeds in this process or in several, until the time is up."""
 
 import time
 from collections.abc import Callable, Generator, Iterator
@@ -6,8 +6,7 @@ from contextlib import closing
 from itertools import chain, islice, takewhile
 from typing import TypeVar
 
-from lnsim.process.spawn import WorkerDied, in_pool
-
+T = TypeVar("T")
 Outcome = TypeVar("Outcome")
 
 
@@ -21,12 +20,22 @@ def run_seeds(
     """`failed` makes the outcome of a seed whose process died, from the seed and its violations."""
     end_s = time.perf_counter() + (float("inf") if until_s is None else until_s)
     in_time = chain(islice(seeds, jobs), takewhile(lambda _: time.perf_counter() <= end_s, seeds))
+    with closing(run_each(run, failed, in_time, jobs)) as results:
+        yield from (outcome for _, outcome in results)
+
+
+def run_each(
+    run: Callable[[T], Outcome], failed: Callable[[T, tuple[str, ...]], Outcome], due: Iterator[T], jobs: int
+) -> Generator[tuple[T, Outcome], None, None]:
+    """Each with its outcome, as it ends. Closing the generator stops those that still run."""
     if jobs == 1:
-        yield from map(run, in_time)
+        yield from ((each, run(each)) for each in due)
         return
-    with closing(in_pool(run, in_time, jobs)) as results:
-        for seed, result in results:
+    from lnsim.process.spawn import WorkerDied, in_pool  # noqa: PLC0415 - every command imports this module
+
+    with closing(in_pool(run, due, jobs)) as results:
+        for each, result in results:
             if isinstance(result, WorkerDied):
-                yield failed(seed, (f"its process ended with status {result.status}",))
+                yield each, failed(each, (f"its process ended with status {result.status}",))
             else:
-                yield result
+                yield each, result

@@ -13,6 +13,7 @@ from lnsim.chain.chain_control import over_rpc
 from lnsim.chain.server import ChainServer, ChainServerOptions
 from lnsim.commands.cli import build
 from lnsim.process.api_client import ChainRpcClient
+from lnsim.scenario.shrinker import MAX_SHRINK_S
 from lnsim.stages.world.loop import run
 from lnsim.stories import model as m
 from lnsim.stories.checks import HANGUP, PAYMENTS
@@ -20,7 +21,7 @@ from lnsim.stories.draw import draw_story
 from lnsim.stories.implementations import IMPLEMENTATIONS, OURS
 from lnsim.stories.known_faults import known_fault
 from lnsim.stories.network import reorg
-from lnsim.stories.shrink import MAX_SHRINK_S, shrink
+from lnsim.stories.shrink import shrink
 from node.errors import Invalid
 
 CAST = "a: {implementation: lnnode}\nb: {implementation: lnd}\n"
@@ -111,6 +112,7 @@ async def test_shrinking_keeps_only_what_the_failure_needs_and_stays_within_its_
     played.clear()
     await shrink(story, failing_part, 3)
     assert len(played) == 3
+    assert await shrink(story, failing_part, 100, within_s=0.0) == story
 
 
 def test_a_known_fault_needs_its_implementation_its_check_and_its_log_lines():

@@ -56,3 +56,8 @@ def test_every_seed_gives_a_legal_scenario_that_a_file_can_hold(tmp_path_factory
     path = tmp_path_factory.mktemp("drawn") / "explore.yaml"
     path.write_text(dump(scenario))
     assert load(path) == scenario
+
+
+def test_shrinking_starts_no_run_after_its_time():
+    tried = SeedResult(3, with_faults(scenario_of(3), 3), ("lost",))
+    assert smallest(tried, lambda *_: ("lost",), within_s=0.0).runs == 0
