@@ -20,7 +20,6 @@ from multiprocess.connection import Connection
 
 from lnsim.chain.server import ChainServer, ChainServerOptions
 from lnsim.devnet.copies import read_peer_addresses
-from lnsim.devnet.host_faults import read_faults
 from lnsim.peers.worker import process as worker_process
 from lnsim.peers.worker.worker import WORKER, PeerWorker
 from lnsim.process.api_client import CallFailed
@@ -29,6 +28,7 @@ from lnsim.process.json_lines import crash, serve
 from lnsim.process.loop import run
 from lnsim.process.waiting import all_of
 from lnsim.stages.cluster import link_proxy
+from lnsim.stages.cluster.host_faults import read_faults
 from lnsim.stages.outage import DatabaseOutage
 from node import cli, standalone
 from node.backend.api.server import ApiServer

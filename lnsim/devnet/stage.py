@@ -10,7 +10,6 @@ from typing import Any
 from msgspec.structs import replace
 
 from lnsim.devnet.directory import copy_files
-from lnsim.devnet.host_faults import HostFaults, read_faults, write_faults
 from lnsim.devnet.network import KeptNetwork
 from lnsim.devnet.nodes import LINKS, LND_API
 from lnsim.metrics.recorder import MetricsRecorder
@@ -20,6 +19,7 @@ from lnsim.scenario.model import Scenario
 from lnsim.scenario.network import node_names
 from lnsim.scenario.stage import LinkState, PeerGroup, Stage
 from lnsim.scenario.workloads import BACKEND, HUB
+from lnsim.stages.cluster.host_faults import HostFaults, read_faults, write_faults
 from node.backend.recovery.static_backups import FILE as STATIC_BACKUP
 from node.backend.store.identity import SEED_FILE
 from node.backend.store.watermark import FILE as WATERMARK

@@ -43,9 +43,9 @@ from lnsim.scenario.stage import LinkState, PeerGroup, StageChain, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
 from lnsim.stages.cluster import link_proxy, postgres
 from lnsim.stages.cluster.cpu_limits import CpuLimits
+from lnsim.stages.cluster.faulty_node import ARGV as SLOW_ARGV
+from lnsim.stages.cluster.faulty_node import write_delay, write_unreachable
 from lnsim.stages.cluster.postgres import PostgresServer
-from lnsim.stages.cluster.slow_backend import ARGV as SLOW_ARGV
-from lnsim.stages.cluster.slow_backend import write_delay, write_unreachable
 from lnsim.stages.cluster.standby import BackendPair, note_takeover
 from lnsim.stages.onion.needed import require_tor
 from lnsim.stages.real import LocalWorkerHost, ProcessStage

@@ -14,7 +14,7 @@ from node.cli import run_backend
 from node.config.loading import load
 from node.config.model import BackendConfig
 
-ARGV = (sys.executable, "-m", "lnsim.stages.cluster.slow_backend")
+ARGV = (sys.executable, "-m", "lnsim.stages.cluster.faulty_node")
 DELAY_FILE, UNREACHABLE_FILE = "commit_delay_s", "away"
 
 
