@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from lnsim.devnet.commands import Run
 from lnsim.devnet.network import ANSWER_S, KeptNetwork
 from lnsim.devnet.nodes import NetworkNode
-from lnsim.devnet.stage import NetworkStage, NetworkStageWithHost, ProcessHost, change_faults
+from lnsim.devnet.stage import NetworkStage, NetworkStageWithHost, ProcessHost
 from lnsim.metrics.recorder import MarkKind, MetricsRecorder
 from lnsim.process.api_client import CallFailed
 from lnsim.process.process import ProcessFailed
@@ -40,7 +40,7 @@ STOLEN_MSAT = 10_000_000
 POLL_S = 0.5
 MAX_FIGURES = 40
 NEEDS_LIGHT_PEERS = wl.ConnectionChurn | wl.SyncStorm | wl.GossipStorm | wl.OnionFlood
-NEEDS_HOST = wl.HostFault | wl.BitcoindFault | wl.SkipTime | wl.Deposit | wl.Open
+NEEDS_HOST = wl.SkipTime | wl.Deposit | wl.Open
 ON_A_PROCESS = wl.Kill | wl.Restart | wl.Pause
 SILENCING = wl.PeerOffline | wl.Wallets | wl.Withhold | wl.StuckHtlcs | wl.Negotiated
 
@@ -298,7 +298,7 @@ class Job:
                 case wl.LinkFault():
                     await stage.open_links()
                 case wl.SlowDisk() | wl.DatabaseAway():
-                    change_faults(self._network, commit_delay_s=0.0, is_database_away=False)
+                    self._network.faults.change(commit_delay_s=0.0, is_database_away=False)
                 case wl.Restart() | wl.RollingRestart():
                     for process in [getattr(workload, "what", wl.BACKEND), *stage.frontends]:
                         if process in self._network.factories:

@@ -5,8 +5,8 @@ import os
 import shutil
 import signal
 import time
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapping, Sequence
-from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -42,6 +42,7 @@ from lnsim.scenario.network import node_names, wallet_kind, wallets
 from lnsim.scenario.stage import MAX_VIOLATIONS, PeerGroup, fill_blocks
 from lnsim.scenario.workloads import BACKEND, HUB
 from lnsim.stages.cluster.cpu_limits import CpuLimits
+from lnsim.stages.cluster.host_faults import ProcessFaults
 from lnsim.stages.onion.needed import require_tor
 from node.backend.store.identity import CHAIN_HASHES
 from node.backend.store.sqlite_store import DATABASE, SqliteStore
@@ -272,7 +273,8 @@ class KeptNetwork:
             self.directory, self.run_directory, self.plan, self.book, self._forks, self.bitcoind
         )
         self.factory.hosts = self._hosts
-        self.clock, self.clock_error = SharedClock(self.factory.clock), SharedClock(self.factory.clock_error)
+        self.clock = SharedClock(self.factory.clock)
+        self.faults = ProcessFaults(self.factory.clock.parent, self._backend_may_exit)
         self.clock.advance(self.plan.clock_offset_s)
         self.nodes, self.swarms, self.factories = {}, {}, {CHAIN: self._chain_child}
         self._load_node(HUB, None)
@@ -577,6 +579,13 @@ class KeptNetwork:
 
         children = self.supervisor.children
         await asyncio.gather(*(stop(children[name]) for name in names if name in children))
+
+    @contextmanager
+    def _backend_may_exit(self) -> Iterator[None]:
+        try:
+            yield
+        finally:
+            self.restart_later(BACKEND)
 
     def restart_later(self, name: str) -> None:
         """As a service manager would."""

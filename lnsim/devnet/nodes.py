@@ -132,8 +132,7 @@ class NodeFactory:
         self.onion_peer: Callable[[], Mapping[str, str]] = dict
         self.hub_flags: Sequence[str] = ()  # of its backend
         self.links: RemoteProcess | None = None
-        self.clock, self.clock_error = run_directory / "clock", run_directory / "clock_error"
-        self.faults = run_directory / "faults.json"
+        self.clock = run_directory / "clock"
         self._directory, self._run = directory, run_directory
         self._plan, self._book, self._forks, self._chain = plan, book, forks, chain
         self._peer_processes: dict[str, _PeerProcess] = {}
@@ -285,7 +284,7 @@ class NodeFactory:
         words = [kind, self._write(process, config), *(self.hub_flags if process == BACKEND else ())]
         main, arguments = "lnnode", [words, str(self.clock)]
         if node.name == HUB:
-            main, arguments = "hub_process", [*arguments, str(self.clock_error), str(self.faults)]
+            main, arguments = "hub_process", [*arguments, str(self.clock.parent)]
         return ForkedChild(process, self._forks, self._directory.logs, f"{PROGRAMS}:{main}", *arguments)
 
     async def _lnd_api(self, node: NetworkNode, process: str) -> ChildProcess:

@@ -1,14 +1,11 @@
 """The main functions of a kept network's Python processes. The fork server imports this module once for all of them."""
 
 import asyncio
-import mmap
 import os
-import random
 import signal
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from functools import partial
 from importlib import import_module
 from itertools import starmap
 from pathlib import Path
@@ -23,30 +20,23 @@ from lnsim.devnet.copies import read_peer_addresses
 from lnsim.peers.worker import process as worker_process
 from lnsim.peers.worker.worker import WORKER, PeerWorker
 from lnsim.process.api_client import CallFailed
-from lnsim.process.clock import OFFSET_S, follow
+from lnsim.process.clock import follow
 from lnsim.process.json_lines import crash, serve
 from lnsim.process.loop import run
 from lnsim.process.waiting import all_of
 from lnsim.stages.cluster import link_proxy
-from lnsim.stages.cluster.host_faults import read_faults
-from lnsim.stages.outage import DatabaseOutage
-from node import cli, standalone
+from lnsim.stages.cluster.faulty_node import inject
+from node import cli
 from node.backend.api.server import ApiServer
 from node.backend.peers.dialler import Dialler
-from node.backend.store.sqlite_store import SqliteStore
-from node.backend.store.store import Statements
 from node.config.loading import load
 from node.config.model import StandaloneConfig
-from node.errors import FatalError, Refused
+from node.errors import Refused
 from node.inputs.console import reporting
 from node.runtime import logs
-from node.runtime.http.client import HttpClient
 from node.runtime.http.server import HttpServer
 from node.runtime.runtime import SystemRuntime
 from node.wire.ids import NodeId
-
-POLL_S = 0.1
-BUSY = 503, b"Work queue depth exceeded"
 
 # What `lnnode` and uvicorn import only once they run.
 for _module in ("node.backend.servers", "node.frontend.health", "uvloop", "uvicorn.protocols.http.h11_impl"):
@@ -75,13 +65,9 @@ def lnnode(arguments: Sequence[str], clock: str) -> None:
     cli.main()
 
 
-def hub_process(arguments: Sequence[str], clock: str, clock_error: str, faults: str) -> None:
+def hub_process(arguments: Sequence[str], clock: str, directory: str) -> None:
     """As `lnnode`, with a disk, a bitcoind connection and a system clock that a workload can break."""
-    vars(standalone)["SqliteStore"] = partial(_FaultyStore, faults=Path(faults))
-    vars(standalone)["HttpClient"] = partial(_FaultyHttpClient, faults=Path(faults))
-    with Path(clock_error).open("rb") as file:
-        error_s, now = mmap.mmap(file.fileno(), OFFSET_S.size, access=mmap.ACCESS_READ), time.time
-    time.time = lambda: now() + float(OFFSET_S.unpack_from(error_s)[0])
+    inject(Path(directory))
     lnnode(arguments, clock)
 
 
@@ -162,45 +148,3 @@ def _take_stdio() -> Connection:
     for target in (0, 1):
         os.dup2(2, target)
     return connection
-
-
-class _FaultyStore(SqliteStore):
-    def __init__(self, path: Path, *, faults: Path) -> None:
-        self._faults_file, self._outage = faults, DatabaseOutage()
-        self._check_disk()
-        super().__init__(path)
-
-    def commit(self, statements: Statements) -> None:
-        while (faults := read_faults(self._faults_file)).is_database_frozen:
-            time.sleep(POLL_S)
-        self._check_disk()
-        time.sleep(faults.commit_delay_s)
-        with self._outage.around(is_unreachable=faults.is_database_away):
-            super().commit(statements)
-
-    def _check_disk(self) -> None:
-        if disk := read_faults(self._faults_file).disk:
-            raise FatalError(f"the disk is {disk}, by a workload")
-
-
-class _FaultyHttpClient(HttpClient):
-    def __init__(self, base_url: str, *, faults: Path) -> None:
-        super().__init__(base_url)
-        self._faults_file, self._random = faults, random.Random()
-
-    async def post(
-        self, path: str, body: bytes, headers: dict[str, str], timeout_s: float
-    ) -> tuple[int, bytes]:
-        async with asyncio.timeout(timeout_s):
-            while (faults := read_faults(self._faults_file)).bitcoind == "frozen":  # noqa: ASYNC110 - a file
-                await asyncio.sleep(POLL_S)
-        if faults.bitcoind == "down":
-            raise ConnectionRefusedError(f"nothing answers at {self._base_url}")
-        methods = faults.rpc_error_methods
-        is_hit = not methods or any(f'"{method}"'.encode() in body for method in methods)
-        if not is_hit or self._random.random() >= faults.rpc_error_share:
-            return await super().post(path, body, headers, timeout_s)
-        if self._random.random() < 1 / 2:
-            return BUSY
-        await super().post(path, body, headers, timeout_s)
-        raise ConnectionResetError("bitcoind closed the connection")

@@ -2,12 +2,9 @@
 
 import asyncio
 import shutil
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
 from typing import Any
-
-from msgspec.structs import replace
 
 from lnsim.devnet.directory import copy_files
 from lnsim.devnet.network import KeptNetwork
@@ -19,11 +16,9 @@ from lnsim.scenario.model import Scenario
 from lnsim.scenario.network import node_names
 from lnsim.scenario.stage import LinkState, PeerGroup, Stage
 from lnsim.scenario.workloads import BACKEND, HUB
-from lnsim.stages.cluster.host_faults import HostFaults, read_faults, write_faults
 from node.backend.recovery.static_backups import FILE as STATIC_BACKUP
 from node.backend.store.identity import SEED_FILE
 from node.backend.store.watermark import FILE as WATERMARK
-from node.schema.status import AlarmInfo
 
 
 class NetworkStage(Stage):
@@ -37,7 +32,7 @@ class NetworkStage(Stage):
         self.hub, self.hub_id, self.hub_address = network.hub, network.hub.node_id, network.hub.address
         self.chain, self.onion, self.frontends = network.chain_control(), network.onion, network.frontends
         self.frontend_addresses = network.frontend_addresses
-        self.complaints = network.complaints
+        self.complaints, self.host_faults = network.complaints, network.faults
         self.groups: Mapping[str, PeerGroup] = {
             group: PeerGroup(group, spec, [network.nodes[name] for name in node_names(group, spec)])
             for group, spec in scenario.topology.peers.items()
@@ -86,10 +81,10 @@ class NetworkStage(Stage):
             await self.set_link(frontend, LinkState.OPEN)
 
     async def set_disk_delay(self, delay_s: float) -> None:
-        change_faults(self.network, commit_delay_s=delay_s)
+        self.network.faults.change(commit_delay_s=delay_s)
 
     async def set_database_unreachable(self, *, is_unreachable: bool, leader_alone: bool = False) -> None:
-        change_faults(self.network, is_database_away=is_unreachable)
+        self.network.faults.change(is_database_away=is_unreachable)
 
 
 class NetworkStageWithHost(NetworkStage):
@@ -100,46 +95,11 @@ class NetworkStageWithHost(NetworkStage):
         return ProcessHost(self.network)
 
 
-def change_faults(network: KeptNetwork, **changes: Any) -> None:
-    write_faults(network.factory.faults, replace(read_faults(network.factory.faults), **changes))
-
-
 class ProcessHost:
-    """The faults of `lnsim.run.host.HubHost` for real processes. It lacks what only a world's checks ask."""
-
-    has_seen_jump = True
+    """The part of `lnsim.run.host.HubHost` that real processes can have."""
 
     def __init__(self, network: KeptNetwork) -> None:
         self._network = network
-
-    def rpc_errors(self, share: float, methods: Collection[str]) -> AbstractContextManager[None]:
-        return self._during(rpc_error_share=share, rpc_error_methods=tuple(methods))
-
-    def bitcoind_down(self, *, freezes: bool = False) -> AbstractContextManager[None]:
-        return self._during(bitcoind="frozen" if freezes else "down")
-
-    def database_frozen(self) -> AbstractContextManager[None]:
-        return self._during(is_database_frozen=True)
-
-    @contextmanager
-    def disk_fault(self, how: str) -> Iterator[None]:
-        try:
-            with self._during(disk=how):
-                yield
-        finally:
-            self._network.restart_later(BACKEND)  # it exits at its first write
-
-    @contextmanager
-    def clock_wrong(self, by_s: float) -> Iterator[None]:
-        self._network.clock_error.advance(by_s)
-        try:
-            yield
-        finally:
-            self._network.clock_error.advance(-by_s)
-
-    def alarms_without_backend(self) -> list[AlarmInfo]:
-        """None, since the machine's own disk and clock are sound."""
-        return []
 
     def skip(self, by_s: float) -> None:
         self._network.plan.clock_offset_s += by_s
@@ -185,11 +145,3 @@ class ProcessHost:
                 network.restart_later(process)
             raise
         await all_of(*map(network.start_process, processes))
-
-    @contextmanager
-    def _during(self, **faults: Any) -> Iterator[None]:
-        change_faults(self._network, **faults)
-        try:
-            yield
-        finally:
-            change_faults(self._network, **{name: getattr(HostFaults(), name) for name in faults})

@@ -274,8 +274,8 @@ class NodeUnderTest:
             **more,
         }
 
-    async def start_frontend(self, name: str, more: Mapping[str, Any]) -> None:
-        """`more` is added to its configuration."""
+    async def start_frontend(self, name: str, more: Mapping[str, Any], lnnode: Sequence[str] = ()) -> None:
+        """`more` is added to its configuration, and `lnnode` replaces that command."""
         config = {
             "id": name,
             "listen": self.address,
@@ -286,7 +286,7 @@ class NodeUnderTest:
             **({"tls": self.certificates.section(name, MemberRole.FRONTEND)} if self.certificates else {}),
             **more,
         }
-        argv = [*self.command("lnnode"), "frontend", self.write(name, config)]
+        argv = [*(lnnode or self.command("lnnode")), "frontend", self.write(name, config)]
         await self.supervisor.start(name, argv, restart=True)
 
     async def stop(self, first: Sequence[str] = ()) -> None:

@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 import sysconfig
+import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
@@ -79,6 +80,7 @@ class ChildProcess:
         self.ready: Ready = {}
         self.stopping = False
         self.restarts = 0
+        self.may_fail_until_s = 0.0  # while an injected fault ends it, and keeps it from starting
         self.is_up = False  # ready, and not exited since
         self._argv = list(argv)
         self._log = directory / f"{name}.log"
@@ -181,9 +183,13 @@ class ChildProcess:
         if self._watch is not None:
             await self._watch
 
+    @property
+    def may_fail(self) -> bool:
+        return time.monotonic() < self.may_fail_until_s
+
     def exit_was_expected(self, status: int) -> bool:
         """Whether this exit is not the process's own fault."""
-        return status == -signal.SIGKILL
+        return status == -signal.SIGKILL or self.may_fail
 
     def log_tail(self) -> str:
         with contextlib.suppress(OSError):
@@ -358,10 +364,12 @@ class Supervisor:
         task.add_done_callback(self._restarts.discard)
 
     async def _bring_up(self, child: ChildProcess, pause_s: float) -> None:
-        for _ in range(MAX_QUICK_EXITS):
+        failures = 0
+        while failures < MAX_QUICK_EXITS:
             await asyncio.sleep(pause_s)
             if child.stopping or await self._comes_back(child):
                 return
+            failures += not child.may_fail
             pause_s = RESTART_PAUSE_S
         self.given_up.append(child.name)
         self._report("bad", f"{child.name} is given up after {MAX_QUICK_EXITS} starts")
@@ -371,7 +379,7 @@ class Supervisor:
         try:
             await child.start()
         except ProcessFailed as failure:
-            if not child.stopping:  # or the run has ended meanwhile
+            if not (child.stopping or child.may_fail):  # or the run has ended meanwhile
                 self._report("bad", str(failure).splitlines()[0])
             return False
         self._remember(child)

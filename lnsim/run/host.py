@@ -1,15 +1,14 @@
 """The interface for disk and bitcoind faults on the hub's host. Only deterministic simulations have it."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol, runtime_checkable
 
 from lnsim.process.api_client import CallFailed
 from lnsim.run.checks.oracle import OracleVerdict
-from lnsim.scenario.stage import Stage
+from lnsim.scenario.stage import HostFaultControl, Stage
 from node.runtime.runtime import Runtime
 from node.schema.events import InvoiceLine, PaymentLine
-from node.schema.status import AlarmInfo
 
 PUBLIC_TOWER_STATES = 100  # that the public port of the hub's tower takes
 
@@ -47,7 +46,7 @@ class ClusterFaults(Protocol):
         ...
 
 
-class HubHost(Protocol):
+class HubHost(HostFaultControl, Protocol):
     """A fault that is a context manager lasts as long as its block."""
 
     @property
@@ -58,31 +57,10 @@ class HubHost(Protocol):
         """The payment and invoice events that the hub's API has published, across all restarts."""
         ...
 
-    def rpc_errors(self, share: float, methods: Collection[str]) -> AbstractContextManager[None]: ...
-
-    def bitcoind_down(self, *, freezes: bool = False) -> AbstractContextManager[None]:
-        """Stop or freeze the bitcoind that the hub uses now."""
-        ...
-
     @property
     def has_sound_bitcoind(self) -> bool: ...
 
     def wallet_fault(self, how: str) -> AbstractContextManager[None]: ...
-
-    def database_frozen(self) -> AbstractContextManager[None]: ...
-
-    def disk_fault(self, how: str) -> AbstractContextManager[None]: ...
-
-    def clock_wrong(self, by_s: float) -> AbstractContextManager[None]: ...
-
-    @property
-    def has_seen_jump(self) -> bool:
-        """Whether the leader was started while the clock was right."""
-        ...
-
-    def alarms_without_backend(self) -> list[AlarmInfo]:
-        """What `lnnode alarms` finds on the host by itself."""
-        ...
 
     def backends_down(self) -> AbstractContextManager[None]:
         """Kill every backend at once."""

@@ -284,8 +284,12 @@ def _workload(workload: wl.Workload, scenario: Scenario) -> FieldErrors:
             "run",
             "lnsim cannot disturb a database that it did not start; leave out topology.cluster.backend.database",
         )
-    for need in rules.unmet(workload, rules.CAPABILITIES[rules.CLUSTER]):
+    able = rules.CAPABILITIES[rules.CLUSTER]
+    for need in rules.unmet(workload, able):
         yield from _world_only(need.field, need.what, scenario)
+    if scenario.topology.cluster.standby:
+        for need in rules.unmet(workload, able - {rules.Capability.HOST_FAULTS}):
+            yield from _world_only(need.field, f"{need.what} beside a standby", scenario)
     yield from rules.rules_of(workload).errors(workload, scenario)
 
 

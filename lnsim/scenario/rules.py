@@ -29,7 +29,7 @@ class Capability(Enum):
 WORLD, CLUSTER, KEPT, TARGET = "world", "cluster", "kept network", "target"
 CAPABILITIES = {
     WORLD: {*Capability} - {Capability.TOR},
-    CLUSTER: {*Capability} - {Capability.HOST_FAULTS, Capability.HOST_STATE, Capability.SIMULATION},
+    CLUSTER: {*Capability} - {Capability.HOST_STATE, Capability.SIMULATION},
     KEPT: {*Capability} - {Capability.REPORT, Capability.SIMULATION},
     TARGET: {Capability.PEERS, Capability.CHAIN},
 }

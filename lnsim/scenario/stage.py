@@ -7,7 +7,8 @@ but its stage. The same workload code runs in both modes.
 import random
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager
 from enum import Enum
 from typing import Any, Protocol
 
@@ -18,6 +19,7 @@ from lnsim.chain.fee_market import MarketFeerates
 from lnsim.metrics.recorder import MetricsRecorder
 from lnsim.process.api_client import CallableNode, CallFailed
 from lnsim.scenario.model import HostsSpec, PeersSpec, Scenario
+from node.schema.status import AlarmInfo
 
 MAX_VIOLATIONS = 100
 
@@ -119,12 +121,38 @@ class OnionServiceControl(Protocol):
         ...
 
 
+class HostFaultControl(Protocol):
+    """Breaks the disk, the clock and the bitcoind of the hub's host, each for as long as its block."""
+
+    def rpc_errors(self, share: float, methods: Collection[str]) -> AbstractContextManager[None]: ...
+
+    def bitcoind_down(self, *, freezes: bool = False) -> AbstractContextManager[None]:
+        """Stop or freeze the bitcoind that the hub uses now."""
+        ...
+
+    def database_frozen(self) -> AbstractContextManager[None]: ...
+
+    def disk_fault(self, how: str) -> AbstractContextManager[None]: ...
+
+    def clock_wrong(self, by_s: float) -> AbstractContextManager[None]: ...
+
+    @property
+    def has_seen_jump(self) -> bool:
+        """Whether the leader was started while the clock was right."""
+        ...
+
+    def alarms_without_backend(self) -> list[AlarmInfo]:
+        """What `lnnode alarms` finds on the host by itself."""
+        ...
+
+
 class Stage(ABC):
     """The nodes, processes and chain of one run. Processes are named backend, f1, f2 and so on."""
 
     hub: CallableNode | None = None  # None: a node that was not started here, whose API nobody can ask
     chain: StageChain | None = None  # None: there is none to be had, and nothing of the scenario needs one
     onion: OnionServiceControl | None = None  # None where topology.cluster.tor is not set
+    host_faults: HostFaultControl  # of a stage with that capability
 
     def __init__(self, scenario: Scenario, seed: int, recorder: MetricsRecorder) -> None:
         self.scenario = scenario

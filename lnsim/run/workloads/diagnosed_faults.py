@@ -8,7 +8,6 @@ from typing import assert_never
 
 from lnsim.process.api_client import CallFailed, calls
 from lnsim.run.context import RepeatingRunner
-from lnsim.run.host import host_of
 from lnsim.scenario import registry, rules
 from lnsim.scenario import workloads as wl
 from lnsim.scenario.check import needs
@@ -90,11 +89,11 @@ class HostFaultRunner(RepeatingRunner[wl.HostFault]):
                 await self._stage.set_database_unreachable(is_unreachable=False)
                 return
             case wl.DatabaseAway():
-                fault = host_of(self._stage).database_frozen()
+                fault = self._stage.host_faults.database_frozen()
             case wl.DiskFault():
-                fault = host_of(self._stage).disk_fault(spec.how)
+                fault = self._stage.host_faults.disk_fault(spec.how)
             case wl.ClockJump():
-                fault = host_of(self._stage).clock_wrong(spec.by_s)
+                fault = self._stage.host_faults.clock_wrong(spec.by_s)
             case _:
                 assert_never(spec)
         with fault:
@@ -106,22 +105,25 @@ class HostFaultRunner(RepeatingRunner[wl.HostFault]):
             await calls(self._context.node(wl.HUB)).invoice(amount_msat=1_000)
 
     async def _expect_alarm(self, fault: str, code: str) -> None:
-        violations, wrong = self._ledger.violations.setdefault(DIAGNOSED, []), 0
+        wrong = 0
         while wrong < LASTED_S:
             alarms = await self._alarms(fault)
             first = alarms[0] if alarms else None
             named = first and first.get("code")
             if named == code:
                 self._recorder.count("alarms.named_fault")
+                self._ledger.violations.setdefault(DIAGNOSED, [])
             is_excused = alarms is None or named in self._context.host_faults or not self._can_notice()
             wrong = 0 if is_excused else wrong + 1
             await asyncio.sleep(POLL_S if wrong < LASTED_S else 0)
         said = f"the most urgent alarm is: {first['text']}" if first else "there is no alarm"
-        violations.append(f"{wl.HUB}: {fault} for {LASTED_S} s, and {said}")
+        self._ledger.violations.setdefault(DIAGNOSED, []).append(
+            f"{wl.HUB}: {fault} for {LASTED_S} s, and {said}"
+        )
 
     def _can_notice(self) -> bool:
         """A backend that has started under the wrong clock has seen no jump, and regtest blocks prove nothing."""
-        return not isinstance(self._spec, wl.ClockJump) or host_of(self._stage).has_seen_jump
+        return not isinstance(self._spec, wl.ClockJump) or self._stage.host_faults.has_seen_jump
 
     async def _expect_end(self, fault: str, code: str) -> None:
         raised = 0
@@ -147,7 +149,7 @@ class HostFaultRunner(RepeatingRunner[wl.HostFault]):
                 self._ledger.violations.setdefault(DIAGNOSED, []).append(text)
         except CallFailed:
             if isinstance(self._spec, wl.DiskFault):
-                return host_of(self._stage).alarms_without_backend() or None
+                return self._stage.host_faults.alarms_without_backend() or None
         return None
 
 

@@ -1,4 +1,4 @@
-"""Workloads that break the hub's bitcoind, wallet or disk. Only deterministic simulations have them."""
+"""Workloads that break the hub's bitcoind, wallet or disk."""
 
 import asyncio
 import random
@@ -59,7 +59,7 @@ class BitcoindFaultRunner(RepeatingRunner[wl.BitcoindFault]):
         yield wl.BitcoindRestart(for_s=for_s, freezes=draw.random() < 0.4)
 
     async def _act(self) -> None:
-        spec, host = self._spec, host_of(self._stage)
+        spec, host = self._spec, self._stage.host_faults
         match spec:
             case wl.RpcErrors():
                 text, fault = f"{spec.share:.0%} of RPCs fail", host.rpc_errors(spec.share, spec.methods)
@@ -67,7 +67,7 @@ class BitcoindFaultRunner(RepeatingRunner[wl.BitcoindFault]):
                 text = "bitcoind freezes" if spec.freezes else "bitcoind restarts"
                 fault = host.bitcoind_down(freezes=spec.freezes)
             case wl.WalletFault():
-                text, fault = f"wallet {spec.how}", host.wallet_fault(spec.how)
+                text, fault = f"wallet {spec.how}", host_of(self._stage).wallet_fault(spec.how)
             case _:
                 assert_never(spec)
         self._mark(text, spec.for_s)

@@ -1,63 +1,79 @@
-"""`lnnode backend` on a database that can be slowed or made unreachable. Run it with `python -m`.
+"""`lnnode` with a disk, a bitcoind connection and a system clock that a workload can break.
 
-The delay and the outage are set by files in its data directory, so they survive a crash.
+Run it with `python -m`, the directory of its `ProcessFaults`, and the arguments of `lnnode`.
 """
 
+import asyncio
+import mmap
+import random
 import sys
 import time
+from functools import partial
 from pathlib import Path
 
+from lnsim.process.clock import OFFSET_S
+from lnsim.stages.cluster.host_faults import CLOCK_ERROR, FAULTS, read_faults
 from lnsim.stages.outage import DatabaseOutage
-from node.backend.store.sqlite_store import DATABASE, SqliteStore
-from node.backend.store.store import Statements, Store
-from node.cli import run_backend
-from node.config.loading import load
-from node.config.model import BackendConfig
+from node import cli, standalone
+from node.backend.store.sqlite_store import SqliteStore
+from node.backend.store.store import Statements
+from node.errors import FatalError
+from node.runtime.http.client import HttpClient
 
-ARGV = (sys.executable, "-m", "lnsim.stages.cluster.faulty_node")
-DELAY_FILE, UNREACHABLE_FILE = "commit_delay_s", "away"
+POLL_S = 0.1
+BUSY = 503, b"Work queue depth exceeded"
 
 
-class SlowStore(SqliteStore):
-    """A store that sleeps before each commit, in the committing thread, and can simulate an outage."""
+def inject(directory: Path) -> None:
+    vars(standalone)["SqliteStore"] = partial(_FaultyStore, faults=directory / FAULTS)
+    vars(standalone)["HttpClient"] = partial(_FaultyHttpClient, faults=directory / FAULTS)
+    with (directory / CLOCK_ERROR).open("rb") as file:
+        error_s, now = mmap.mmap(file.fileno(), OFFSET_S.size, access=mmap.ACCESS_READ), time.time
+    time.time = lambda: now() + float(OFFSET_S.unpack_from(error_s)[0])
 
-    def __init__(self, directory: Path) -> None:
-        super().__init__(directory / DATABASE)
-        self._delay_file, self._unreachable_file = directory / DELAY_FILE, directory / UNREACHABLE_FILE
-        self._outage = DatabaseOutage()
+
+class _FaultyStore(SqliteStore):
+    def __init__(self, path: Path, *, faults: Path) -> None:
+        self._faults_file, self._outage = faults, DatabaseOutage()
+        self._check_disk()
+        super().__init__(path)
 
     def commit(self, statements: Statements) -> None:
-        if delay_s := read_delay(self._delay_file):
-            time.sleep(delay_s)
-        with self._outage.around(is_unreachable=self._unreachable_file.exists()):
+        while (faults := read_faults(self._faults_file)).is_database_frozen:
+            time.sleep(POLL_S)
+        self._check_disk()
+        time.sleep(faults.commit_delay_s)
+        with self._outage.around(is_unreachable=faults.is_database_away):
             super().commit(statements)
 
-
-def read_delay(path: Path) -> float:
-    try:
-        return float(path.read_text())
-    except FileNotFoundError:
-        return 0.0
+    def _check_disk(self) -> None:
+        if disk := read_faults(self._faults_file).disk:
+            raise FatalError(f"the disk is {disk}, by a workload")
 
 
-def write_delay(directory: Path, delay_s: float) -> None:
-    """Write the delay file atomically."""
-    new = directory / f"{DELAY_FILE}.new"
-    new.write_text(str(delay_s))
-    new.replace(directory / DELAY_FILE)
+class _FaultyHttpClient(HttpClient):
+    def __init__(self, base_url: str, *, faults: Path) -> None:
+        super().__init__(base_url)
+        self._faults_file, self._random = faults, random.Random()
 
-
-def write_unreachable(directory: Path, *, is_unreachable: bool) -> None:
-    if is_unreachable:
-        (directory / UNREACHABLE_FILE).touch()
-    else:
-        (directory / UNREACHABLE_FILE).unlink(missing_ok=True)
-
-
-def _open(config: BackendConfig) -> Store:
-    config.directory.mkdir(parents=True, exist_ok=True)
-    return SlowStore(config.directory)
+    async def post(
+        self, path: str, body: bytes, headers: dict[str, str], timeout_s: float
+    ) -> tuple[int, bytes]:
+        async with asyncio.timeout(timeout_s):
+            while (faults := read_faults(self._faults_file)).bitcoind == "frozen":  # noqa: ASYNC110 - a file
+                await asyncio.sleep(POLL_S)
+        if faults.bitcoind == "down":
+            raise ConnectionRefusedError(f"nothing answers at {self._base_url}")
+        methods = faults.rpc_error_methods
+        is_hit = not methods or any(f'"{method}"'.encode() in body for method in methods)
+        if not is_hit or self._random.random() >= faults.rpc_error_share:
+            return await super().post(path, body, headers, timeout_s)
+        if self._random.random() < 1 / 2:
+            return BUSY
+        await super().post(path, body, headers, timeout_s)
+        raise ConnectionResetError("bitcoind closed the connection")
 
 
 if __name__ == "__main__":
-    run_backend(load(BackendConfig, Path(sys.argv[1])), _open)
+    inject(Path(sys.argv.pop(1)))
+    cli.main()

@@ -1,13 +1,15 @@
 """A scenario's stage in real processes: the chain, the backend, its frontends, and workers with the peers."""
 
 import asyncio
+import math
 import shutil
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 from pathlib import Path
+from types import UnionType
 from typing import TYPE_CHECKING, Any
 
 from lnsim.chain.chain_control import rpc_calls
@@ -24,8 +26,9 @@ from lnsim.process.clock import SharedClock
 from lnsim.process.footprint import cpu_s, footprint
 from lnsim.process.json_lines import RemoteProcess
 from lnsim.process.ports import LOOPBACK, ReservedPort
-from lnsim.process.process import ChildProcess
+from lnsim.process.process import STOP_GRACE_S, ChildProcess
 from lnsim.process.waiting import all_of
+from lnsim.scenario import workloads as wl
 from lnsim.scenario.background_graph import deltas, preload_graph
 from lnsim.scenario.clusters import BACKENDS, clustered, other_processes, process_names
 from lnsim.scenario.metrics import DATABASE_BYTES
@@ -43,8 +46,7 @@ from lnsim.scenario.stage import LinkState, PeerGroup, StageChain, fill_blocks
 from lnsim.scenario.workloads import BACKEND, STANDBY, DatabaseAway, LinkFault, Rude, SlowDisk
 from lnsim.stages.cluster import link_proxy, postgres
 from lnsim.stages.cluster.cpu_limits import CpuLimits
-from lnsim.stages.cluster.faulty_node import ARGV as SLOW_ARGV
-from lnsim.stages.cluster.faulty_node import write_delay, write_unreachable
+from lnsim.stages.cluster.host_faults import ProcessFaults
 from lnsim.stages.cluster.postgres import PostgresServer
 from lnsim.stages.cluster.standby import BackendPair, note_takeover
 from lnsim.stages.onion.needed import require_tor
@@ -96,6 +98,8 @@ class ClusterStage(ProcessStage):
         self._marks_told = 0
         # A generator's one address stands for many. Only on loopback do misbehaving peers have others.
         self._generators = LOOPBACK if listen == LOOPBACK or self._has(Rude) else "0.0.0.0/0"
+        self.host_faults = self._faults = ProcessFaults(self._place, self._backend_may_exit)
+        self._faults.has_seen_jump = not self._has(wl.Kill | wl.Restart | wl.RollingRestart | wl.DiskFault)
         self.cluster = NodeUnderTest(
             self._place, topology.cluster.frontends, self._say, listen, self._supervisor
         )
@@ -216,7 +220,7 @@ class ClusterStage(ProcessStage):
         """Raises CallFailed where the scenario has no slow disk."""
         if not self._has(SlowDisk):
             raise CallFailed("the disk can be slow where the scenario has a workload `run: slow_disk`")
-        write_delay(self._place / HUB, delay_s)
+        self._faults.change(commit_delay_s=delay_s)
 
     async def set_database_unreachable(self, *, is_unreachable: bool, leader_alone: bool = False) -> None:
         """Raises CallFailed where the scenario has no such fault."""
@@ -226,9 +230,18 @@ class ClusterStage(ProcessStage):
             )
         assert not leader_alone, "the file's check leaves that to the world"
         if self._postgres is None:
-            write_unreachable(self._place / HUB, is_unreachable=is_unreachable)
+            self._faults.change(is_database_away=is_unreachable)
         else:
             await self._postgres.set_unreachable(is_unreachable=is_unreachable)
+
+    @contextmanager
+    def _backend_may_exit(self) -> Iterator[None]:
+        child = self._child(BACKEND)
+        child.may_fail_until_s = math.inf
+        try:
+            yield
+        finally:
+            child.may_fail_until_s = time.monotonic() + STOP_GRACE_S  # it may be on its way out
 
     # the processes
 
@@ -253,9 +266,10 @@ class ClusterStage(ProcessStage):
         if self._links is not None:
             await self._links.spawn(hub.supervisor)
             await all_of(*(self.set_link(name, LinkState.OPEN) for name in self.frontends))
+        lnnode = self._faults.command if self._has(wl.ClockJump) else ()
         await all_of(
             self._start_backends(),
-            *(hub.start_frontend(name, self._frontend_config(name)) for name in self.frontends),
+            *(hub.start_frontend(name, self._frontend_config(name), lnnode) for name in self.frontends),
             self._neighbours.start(hub, self._say),
             self._others.start(hub),
         )
@@ -267,7 +281,8 @@ class ClusterStage(ProcessStage):
         if self._pair is not None and self._postgres is not None:
             await self._pair.start(self._postgres.url, self._backend_config)
         else:
-            argv = SLOW_ARGV if self._has(SlowDisk) or self._has(DatabaseAway) else ()
+            faulty = [*self._faults.command, "backend" if self.frontends else "standalone"]
+            argv = faulty if self._has(SlowDisk | wl.HostFault | wl.BitcoindFault) else ()
             await self.cluster.start_backend(self._backend_config(BACKEND), argv)
 
     def _backend_config(self, name: str) -> dict[str, Any]:
@@ -414,7 +429,7 @@ class ClusterStage(ProcessStage):
             raise CallFailed(f"no process {what}; there are {BACKEND} and {', '.join(self.frontends)}")
         return self._supervisor.children[what]
 
-    def _has(self, kind: type) -> bool:
+    def _has(self, kind: type | UnionType) -> bool:
         return any(isinstance(workload, kind) for workload in self.scenario.workloads)
 
 

@@ -127,7 +127,7 @@ class WorldStage(Stage):
         self.audit = StateAudit(
             self._backends, self.world.reader, self.world.report_violation, self._has_lost_data
         )
-        self.host = WorldHost(
+        self.host = self.host_faults = WorldHost(
             self._hub,
             self._chain,
             self._backends,

@@ -120,7 +120,7 @@ def test_a_recovery_that_takes_up_no_channel_is_found():
 @pytest.mark.parametrize(
     ("wrong", "complaint"),
     [
-        (scenario(wl.RpcErrors(), modes=("cluster",)), "run: rpc_errors exists in world mode only"),
+        (scenario(wl.WalletFault(), modes=("cluster",)), "run: wallet_fault exists in world mode only"),
         (scenario(wl.WalletFault(how="stolen")), 'how: "stolen" is not one of locked, unloaded, missing'),
         (scenario(wl.DataLoss(restore="snapshot", start_s=1)), "age_s: 2 s would be before the start"),
         (scenario(wl.DataLoss(), wl.DataLoss()), "run: at most one data_loss"),
