@@ -25,6 +25,7 @@ from lnsim.spec_peer.plan import Action, PeerPlan, SoloAction
 from lnsim.spec_peer.reactions import permitting_requirement
 from lnsim.spec_peer.wallet import PeerWallet
 from lnsim.stages.world.chain import MINER, WorldChain
+from lnsim.stages.world.checks.audit import StateAudit
 from lnsim.stages.world.checks.log_check import ErrorLogChecker
 from lnsim.stages.world.cluster import WorldCluster, WorldEnvironment
 from lnsim.stages.world.loop import SimulationStuck, patience, run
@@ -117,10 +118,15 @@ class _SpecPeerRun:
         self._log_check.is_silent = True
 
     async def play(self) -> PeerOutcome:
+        api, world = self._cluster.api, self._world
+        audit = StateAudit(
+            lambda: {HUB: api.backend} if api.backend else {}, world.reader, world.report_violation
+        )
         with logs.for_a_while(LogConfig(level="info", format="text"), self._log):
             try:
                 await self._cluster.start()
                 self._spawn(self._play())
+                self._tasks.append(asyncio.create_task(audit.run(0.0), name="audit"))
                 await self._ended.wait()
             finally:
                 self._ended.set()
