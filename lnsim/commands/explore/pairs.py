@@ -83,7 +83,8 @@ def _names(scenario: Scenario) -> set[str]:
 
 
 def pairs_of(scenario: Scenario) -> set[Pair]:
-    return set(product(_names(scenario), repeat=2))
+    names = _names(scenario)
+    return set(product(names, names))
 
 
 def never_drawn(drawn: Collection[Pair]) -> list[str]:
