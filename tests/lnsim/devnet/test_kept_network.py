@@ -168,6 +168,7 @@ def test_a_shell_has_the_nodes_command_line(network, application):
 
 
 def test_faults_and_workloads_are_jobs(network, application):
+    assert json.loads(network.net("run rpc_errors share=0 for_s=10ms --wait --json"))["state"] == "done"
     counts = json.loads(
         network.net("run payments payers=shop1 payees=hub rate_per_s=20 count=3 --wait --json")
     )["counts"]
