@@ -19,7 +19,7 @@ from node.channel.effects import (
     SendMessage,
     StoreChannel,
 )
-from node.channel.failing import error, force_close, forget, mark_force_closed, rebroadcast_commitment
+from node.channel.failing import error, force_close, forget, mark_force_closed, rebroadcast_commitment, warn
 from node.channel.fundings import fundings
 from node.channel.limits import max_write_off_msat
 from node.channel.model import (
@@ -318,7 +318,13 @@ def _block_when_open(
         or htlc_deadline_reason(ch, policy)
         or negotiation_timeout_reason(ch, policy)
     )
-    return force_close(ch, keys, due) if due else drop_unsigned(ch)
+    if due:
+        return force_close(ch, keys, due)
+    unsigned = (htlc for htlc in ch.offered.values() if htlc.state is UpdateState.ADD_SENT)
+    if ch.link is PeerConnectivity.ONLINE and any(ch.height >= htlc.cltv_expiry for htlc in unsigned):
+        # only a disconnection takes it back; signed later, it could be claimed after its upstream HTLC
+        return warn(ch, "an HTLC has expired while revoke_and_ack was awaited")
+    return drop_unsigned(ch)
 
 
 def close_before_deadline(

@@ -25,6 +25,7 @@ from node.channel.model import (
     FailResolution,
     FulfillResolution,
     MalformedResolution,
+    PeerConnectivity,
     UpdateState,
 )
 from node.crypto.hashes import sha256
@@ -192,6 +193,11 @@ class Forwarder:
                 continue
             if key.channel_id in unread:  # a block that is still to be read may hold the preimage
                 continue
+            if (
+                self._is_unsigned(key)
+                and self._channels.by_id[key.channel_id].channel.link is PeerConnectivity.ONLINE
+            ):
+                continue  # it could still be signed; its channel drops it at this height
             is_late = height >= circuit.cltv_expiry_in - STUCK_FAILURE_BLOCKS
             is_left = self._htlcs.stays_open(key.channel_id)  # it waits for its peer
             is_stuck = self._htlcs.has_ended(key.channel_id) or self._is_unsigned(key)
