@@ -598,3 +598,11 @@ def test_htlcs_that_cross_the_openers_last_one_close_nothing(count):
     pair.settle()
     assert_agree(pair)
     assert all(end.channel.is_usable for end in pair.ends)
+
+
+def test_a_rise_of_the_feerate_that_is_too_small_is_still_accepted():
+    pair = Pair().ready(STATIC)
+    pair.bob.policy = with_recent_feerates(ChannelAcceptanceLimits(), [100_000])
+    pair.alice.do(ProposeFeerate(3_000))
+    pair.settle()
+    assert pair.bob.channel.local_commit.feerate_per_kw == 3_000 < pair.bob.policy.min_feerate_per_kw

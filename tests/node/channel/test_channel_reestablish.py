@@ -583,3 +583,17 @@ def test_a_blinded_htlc_keeps_its_path_key_over_restarts():
     pair.settle()
     bob.restart()
     assert [each.htlc.path_key for each in bob.told(fx.HtlcLockedIn)] == [alice.node_id] * 2
+
+
+def test_a_state_that_is_one_commitment_behind_is_not_published():
+    pair = Pair().ready()
+    before = pair.alice.channel
+    pair.add(pair.bob)
+    pair.settle()
+    assert pair.alice.channel.local_commit.number == before.local_commit.number + 1
+    pair.alice.channel = before
+    pair.disconnect()
+    pair.reconnect()
+    pair.settle()
+    assert pair.alice.channel.phase is ChannelLifecycle.DATA_LOSS
+    assert [each.why for each in pair.alice.told(fx.PublishTx)] == ["funding"]
