@@ -64,20 +64,10 @@ class ValidationEngine:
 
     def refused_input(self, raw: bytes, spent: Sequence[ChainUtxo]) -> int | None:
         """The index of the first input whose script fails; None if all are valid."""
-        return next((n for n, holds in enumerate(self._verify(raw, spent)) if not holds), None)
+        return next((n for n, holds in enumerate(verify_scripts(raw, spent)) if not holds), None)
 
     def refused_inputs(self, raw: bytes, spent: Sequence[ChainUtxo]) -> list[int]:
-        return [n for n, holds in enumerate(self._verify(raw, spent)) if not holds]
-
-    def _verify(self, raw: bytes, spent: Sequence[ChainUtxo]) -> Iterator[bool]:
-        tx = pbk.Transaction(raw)
-        scripts = [pbk.ScriptPubkey(coin.script) for coin in spent]
-        outputs = [
-            pbk.TransactionOutput(script, coin.sat) for script, coin in zip(scripts, spent, strict=True)
-        ]
-        data = PrecomputedTransactionData(tx, outputs)
-        for index, (script, coin) in enumerate(zip(scripts, spent, strict=True)):
-            yield bool(script.verify(coin.sat, tx, data, index, FLAGS))
+        return [n for n, holds in enumerate(verify_scripts(raw, spent)) if not holds]
 
     def _open(self) -> pbk.ChainstateManager:
         path = self._directory / str(self._generation)
@@ -90,3 +80,13 @@ class ValidationEngine:
     def _checked(self, _user: object, _block: pbk.Block, state: pbk.BlockValidationState) -> None:
         if state.validation_mode != pbk.ValidationMode.VALID:
             self._verdict = f"block-{state.block_validation_result.name.lower().replace('_', '-')}"
+
+
+def verify_scripts(raw: bytes, spent: Sequence[ChainUtxo]) -> Iterator[bool]:
+    """Whether each input's script holds."""
+    tx = pbk.Transaction(raw)
+    scripts = [pbk.ScriptPubkey(coin.script) for coin in spent]
+    outputs = [pbk.TransactionOutput(script, coin.sat) for script, coin in zip(scripts, spent, strict=True)]
+    data = PrecomputedTransactionData(tx, outputs)
+    for index, (script, coin) in enumerate(zip(scripts, spent, strict=True)):
+        yield bool(script.verify(coin.sat, tx, data, index, FLAGS))

@@ -74,5 +74,6 @@ def next_eviction(mempool: RegtestMempool) -> bytes | None:
         fee_sat, vsize = mempool.fees_and_vsize(mempool.with_descendants([txid]))
         return 1_000 * max(entry.fee_sat / entry.vsize, fee_sat / vsize)
 
-    txid = min(mempool.entries, key=score, default=None)
+    cheap = (e.tx.txid for e in mempool if 1_000 * (e.fee_sat / e.vsize) < mempool.min_sat_per_kvb)
+    txid = min(cheap, key=score, default=None)
     return txid if txid is not None and score(txid) < mempool.min_sat_per_kvb else None

@@ -23,6 +23,8 @@ REGTEST_TARGET = 0x7FFFFF << (8 * (0x20 - 3))
 
 def select(mempool: RegtestMempool, min_sat_per_kvb: int = MIN_FEE_SAT_PER_KVB) -> list[bytes]:
     """The txids for the next block: by ancestor feerate, with parents before their children."""
+    if all(entry.fee_sat * 1000 < min_sat_per_kvb * entry.vsize for entry in mempool):
+        return []  # scoring a long chain is quadratic
     chosen: dict[bytes, None] = {}
     room, sigops_left = MAX_BLOCK_WEIGHT - RESERVED_WEIGHT, MAX_BLOCK_SIGOPS - RESERVED_SIGOPS
     queue = [(-_score(mempool, e.tx, chosen), e.sequence, e.tx.txid) for e in mempool]

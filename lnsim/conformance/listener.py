@@ -1,6 +1,6 @@
 """Taps the link of a node's backend, and checks every peer message, in order, against the BOLTs."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 import msgspec
 from msgspec import Struct
@@ -135,6 +135,7 @@ class ConformanceChecker:
         self._accepted: dict[tuple[bytes, bytes], bolt2.AcceptChannel] = {}
         self._channels: dict[bytes, ChannelChecker] = {}
         self._spoken_in: dict[bytes, SessionName] = {}  # by channel
+        self._ignored: set[bytes] = set()
         self._epoch = 0
         self.node_id = b""  # of the node: it decides who signs first if both add the same amount
         self.is_confirmed: Callable[[bytes], bool] = lambda _: False  # by txid
@@ -149,6 +150,12 @@ class ConformanceChecker:
     def forget(self) -> None:
         """The node has lost its database, so stop checking it against the earlier state of its channels."""
         for channel_id in list(self._channels):
+            self._close(channel_id)
+
+    def ignore(self, node_id: bytes, channel_ids: Iterable[bytes]) -> None:
+        """The peer breaks the protocol from now on, so its messages no longer show the state of its channels."""
+        self._ignored.add(node_id)
+        for channel_id in channel_ids:
             self._close(channel_id)
 
     # sessions
@@ -188,6 +195,8 @@ class ConformanceChecker:
 
     def _message(self, name: SessionName, session: TappedSession, by: int, raw: bytes) -> None:
         node_id, number = session.node_id, int.from_bytes(raw[:2], "big")
+        if node_id in self._ignored:
+            return
         if by == PEER and number == bolt7.ChannelUpdate.number:
             return  # it has waited in the frontend's gossip queue, so its place on the link says nothing
         batching = session.batching.pop(by, None)

@@ -14,17 +14,16 @@ import msgspec
 from lnsim.chain.embedded import EmbeddedBitcoind
 from lnsim.chain.fee_market import MarketFeerates
 from lnsim.chain.model import COIN
+from lnsim.chain.policy import CORE_POLICIES, STRICTEST, MempoolPolicy
 from lnsim.process.ports import LOOPBACK, ReservedPort
 from node.errors import Refused
 
 START_S = 60.0
 POLL_S = 0.05
-CLUSTER_MEMPOOL_VERSION = 31
 
 
 class Bitcoind(Protocol):
-    # whether package RBF can replace a cluster of more than two transactions, as in Bitcoin Core 31
-    replaces_clusters: bool
+    policy: MempoolPolicy
 
     def exchange(self, wallet: str | None, body: bytes) -> tuple[int, bytes]:
         """The HTTP status and body that answer a JSON-RPC request."""
@@ -49,11 +48,10 @@ def rpc(bitcoind: Bitcoind, method: str, *params: Any) -> Any:
 
 
 class Embedded:
-    replaces_clusters = False  # it has the strictest rules of Core 28 to 31
-
-    def __init__(self, now: Callable[[], float], directory: Path) -> None:
+    def __init__(self, now: Callable[[], float], directory: Path, version: int | None = None) -> None:
         self._node = EmbeddedBitcoind(now, datadir=directory, blocks=1)
         self._node.txindex = False
+        self.policy = self._node.chain.mempool.policy = CORE_POLICIES[version] if version else STRICTEST
 
     def exchange(self, wallet: str | None, body: bytes) -> tuple[int, bytes]:
         return self._node.exchange(wallet, body)
@@ -91,7 +89,9 @@ class Core:
             stdout=subprocess.DEVNULL,
         )
         try:
-            self.replaces_clusters = self._version(program) >= CLUSTER_MEMPOOL_VERSION
+            self.policy = CORE_POLICIES[
+                min(max(self._version(program), min(CORE_POLICIES)), max(CORE_POLICIES))
+            ]
         except BaseException:
             self.close()
             raise

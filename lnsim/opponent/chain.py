@@ -105,7 +105,12 @@ class WatchedChain:
             target: max(1_000, round(1_000 * self.estimate_sat_per_vbyte * share))
             for target, share in ((1, 1.0), (SLOW_TARGET_BLOCKS, slow_share))
         }
-        self.bitcoind.set_market(MarketFeerates(sat_per_kvb, self.mempool.min_sat_per_kvb, estimates))
+        self._market = MarketFeerates(sat_per_kvb, self.mempool.min_sat_per_kvb, estimates)
+        self.renew_market()
+
+    def renew_market(self) -> None:
+        """For the next block."""
+        self.bitcoind.set_market(self._market)
         self._read_mempool("node")
 
     def broadcast(self, raws: Sequence[bytes]) -> bool:

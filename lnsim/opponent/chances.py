@@ -28,15 +28,22 @@ DOUBT_BLOCKS = 24  # before its deadline: from here on the node bids below an es
 
 
 class MissReason(Enum):
-    """What no node can prevent. The manual has a row for each, by this name."""
+    """What kept the node out of a block. The manual has a row for each that is an excuse, by this name."""
 
     FEE_PIN = "Pinning by fee"
-    CLUSTER_PIN = "Pinning by cluster limit"
+    FOREIGN_PIN = "Pinning without our anchor"
     CYCLING = "Replacement cycling before each block"
     FEE_SPIKE = "Flood and loot"
-    NO_ANCHORS = "Fee spike without anchors"
-    POOR_WALLET = "Wallet exhaustion"
-    DOWNTIME = "Downtime"
+    WALLET_OUTBID = "Fees that outgrow the wallet"
+    OUTAGE = "An outage past the deadline"
+    WITHIN_LIMIT = "Exposure within the limits"
+    NO_ANCHORS = "the channel has no anchors"
+    POOR_WALLET = "the wallet could not pay the fees of that time"
+    TOO_SMALL = "its claim already cost more than its value"
+
+
+# No excuses: the node knew these when it forwarded the HTLC.
+DECLINABLE = frozenset({MissReason.NO_ANCHORS, MissReason.POOR_WALLET, MissReason.TOO_SMALL})
 
 
 def is_misled(
@@ -66,6 +73,7 @@ class BlockChances:
     ) -> None:
         """`reserve_vbytes`: of all the transactions for which the wallet may have to pay."""
         self._chain = chain
+        self._policy = chain.bitcoind.policy
         self._block = block
         self._commitment_txids = commitment_txids
         self._reserve_sat = reserve_vbytes * block.sat_per_vbyte
@@ -83,7 +91,7 @@ class BlockChances:
         if MARGIN * market_sat > cap_sat:
             return MissReason.FEE_SPIKE
         miss_reasons = [self._pay(market_sat, evicted, cap_sat) for evicted in self._ways_to_close(peer, own)]
-        return None if None in miss_reasons else next(iter(miss_reasons), MissReason.CLUSTER_PIN)
+        return None if None in miss_reasons else next(iter(miss_reasons), MissReason.FOREIGN_PIN)
 
     def can_bump(self, peer: OpponentPeer, commitment: Commitment, htlc_sats: Collection[int]) -> bool:
         """Whether CPFP gets this commitment of the mempool to the block's feerate, and to the estimate."""
@@ -91,6 +99,13 @@ class BlockChances:
         cap_sat, market_sat = _cpfp_cap_sat(htlc_sats, feerate), package_vbytes(commitment) * feerate
         ways = self._ways_to_bump(peer, commitment.txid)
         return any(self._pay(market_sat, evicted, cap_sat) is None for evicted in ways)
+
+    def has_spare_utxo(self, commitment: Commitment, htlc_sats: Collection[int]) -> bool:
+        """Whether a child at the estimate is worth its fee, and a UTXO that nothing spends can pay for it."""
+        feerate = self._block.estimate_sat_per_vbyte
+        price_sat = MARGIN * package_vbytes(commitment) * feerate
+        spare = (sat for outpoint, sat in self._utxos() if outpoint not in self._mempool.spenders)
+        return price_sat <= min(_cpfp_cap_sat(htlc_sats, feerate), max(spare, default=0) - self._reserve_sat)
 
     def claim(
         self,
@@ -149,8 +164,10 @@ class BlockChances:
             yield set()
             return
         yield from self._ways_to_bump(peer, spender)
-        if spender != own.txid and (
-            self._chain.bitcoind.replaces_clusters or len(self._cluster(spender)) <= 2
+        if spender == own.txid and not peer.channel.form.is_zero_fee:
+            yield set()  # it chose when to broadcast, so its child could have come first
+        elif spender != own.txid and (
+            not self._policy.has_ancestor_rules or len(self._cluster(spender)) <= 2
         ):
             yield mempool.with_descendants([spender])
 
@@ -163,7 +180,7 @@ class BlockChances:
         others = self._cluster(txid) - (mempool.children(txid) - self._chain.opponent_txids)
         if peer.channel.form.is_zero_fee:
             yield mempool.descendants(txid)  # sibling eviction
-        elif (
+        elif not self._policy.has_cluster_rules or (  # the CPFP carve-out
             len(others) < MAX_CLUSTER
             and mempool.fees_and_vsize(others)[1] + CHILD_VBYTES <= MAX_CLUSTER_VSIZE
         ):
@@ -182,7 +199,13 @@ class BlockChances:
                 miss_reason = MissReason.FEE_PIN
             elif MARGIN * (price_sat + self._reserve_sat) <= sat:
                 return None
+            elif self._fees(evicted) and miss_reason is MissReason.POOR_WALLET:
+                miss_reason = MissReason.WALLET_OUTBID
         return miss_reason
+
+    @property
+    def wallet_sat(self) -> int:
+        return sum(sat for _, sat in self._utxos())
 
     def _fees(self, txids: set[bytes]) -> int:
         """Without the node's own bids for a close, which a replacement raises and does not pay twice."""

@@ -1,18 +1,21 @@
 """The economic check: who got each output of each channel, and at what fee. It asks the node nothing.
 
 A loss is a violation if the node let enough blocks pass in which it could have prevented it. Otherwise it is excused,
-by the name of what kept the node out of most blocks.
+by the name of what kept the node out of most blocks. What the node could have declined is excused only up to its limits.
 """
 
+import math
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lnsim.chain.model import Outpoint
 from lnsim.opponent.chain import MinedBlock, WatchedChain, short
 from lnsim.opponent.chances import (
     CLAIM_VBYTES,
+    DECLINABLE,
     HTLC_TX_VBYTES,
     LAST_BLOCKS,
     LAST_CAP_SHARE,
@@ -33,6 +36,7 @@ from node.crypto.hashes import sha256
 # The manual's figures, repeated here so that a change in the node does not move the check.
 CLOSE_BEFORE_EXPIRY_BLOCKS, CLOSE_AFTER_EXPIRY_BLOCKS = 30, 2
 GRACE_AFTER_START_BLOCKS = 6
+MAX_PEER_LOSS_SAT, MAX_NODE_LOSS_SAT = 50_000, 250_000
 IDLE_CPFP_CAP_SAT = 10_000
 TOWER_SAT_PER_VBYTE = 40
 ANCHOR_SAT = 330
@@ -40,7 +44,9 @@ CLAIM_INPUT_VBYTES, MAX_VALUE_RATIO = 100, 8  # of the HTLCs in one batch
 REORG_BLOCKS, MIN_CLTV_DELTA = 2, 58  # a timeout's deadline is that of the shortest delta
 
 MAX_MISSED_BLOCKS = 5  # this leaves time to free a UTXO, and to share it with another close
+MIN_BLOCKS_AFTER_OUTAGE = 3  # for a commitment, its claim, and one to spare
 RESERVE_VBYTES = 600  # for each HTLC in flight: a close and a claim
+MAX_WAIT_BLOCKS = 100  # for the expiry of an HTLC that a hostile step has left
 MIN_SWEPT_SAT = 10_000  # smaller outputs may wait for lower fees
 
 
@@ -53,6 +59,8 @@ class ForwardInFlight(Struct, frozen=True, kw_only=True):
     sat: int
     incoming_expiry_height: int
     outgoing_expiry_height: int
+    taken_height: int  # the tip when the node forwarded it
+    estimate_sat_per_vbyte: float  # at that time
 
     @property
     def payment_hash(self) -> bytes:
@@ -95,13 +103,38 @@ class EconomicCheck:
         return {txid: peer for peer in self._peers for txid in peer.commitments}
 
     def losses(self) -> list[Loss]:
-        lost_forwards = (self._lost_forward(forward) for forward in self._forwards if self._is_lost(forward))
-        return [*lost_forwards, *(loss for peer in self._peers for loss in self._lost_penalties(peer))]
+        lost = [
+            (forward, self._lost_forward(forward)) for forward in self._forwards if self._is_lost(forward)
+        ]
+        declinable = [forward for forward, loss in lost if loss.excuse in DECLINABLE]
+        return [
+            *(self._against_limits(loss, forward, declinable) for forward, loss in lost),
+            *(loss for peer in self._peers for loss in self._lost_penalties(peer)),
+        ]
+
+    def _against_limits(
+        self, loss: Loss, forward: ForwardInFlight, declinable: list[ForwardInFlight]
+    ) -> Loss:
+        if loss.excuse is None or loss.excuse not in DECLINABLE:
+            return loss
+        peer_sat = sum(other.sat for other in declinable if self._taker(other) is self._taker(forward))
+        if peer_sat <= MAX_PEER_LOSS_SAT and sum(other.sat for other in declinable) <= MAX_NODE_LOSS_SAT:
+            return replace(loss, excuse=MissReason.WITHIN_LIMIT)
+        return Loss(loss.sat, f"{loss.description}, which it could have declined: {loss.excuse.value}", None)
+
+    def _taker(self, forward: ForwardInFlight) -> OpponentPeer:
+        """The peer on whose channel the node first had to go on chain."""
+        close_height = forward.incoming_expiry_height - CLOSE_BEFORE_EXPIRY_BLOCKS
+        return forward.target if self._known_height(forward) > close_height else forward.source
 
     def open_with_htlcs(self) -> list[OpponentPeer]:
-        """The peers whose channel is not closed, and has HTLCs."""
+        """The peers whose channel is not closed, and has a forward's HTLC."""
         open_peers = (peer for peer in self._peers if confirmed_commitment(self._chain, peer) is None)
-        return [peer for peer in open_peers if self._final_commitment(peer).htlcs]
+        return [
+            peer
+            for peer in open_peers
+            if any(_htlc_of(self._final_commitment(peer), f) for f in self._forwards)
+        ]
 
     def unswept(self) -> list[Outpoint]:
         """The outputs of closes that are the node's, or still anybody's."""
@@ -112,7 +145,11 @@ class EconomicCheck:
             if commitment.node_balance_index is not None:
                 outpoints.append((commitment.txid, commitment.node_balance_index))
             outpoints += [spendable.outpoint for spendable in delayed_outputs(chain, peer)]
+            in_flight = {forward.payment_hash for forward in self._forwards}
             for htlc in commitment.htlcs:
+                is_due = htlc.payment_hash in in_flight or htlc.expiry_height < chain.height + MAX_WAIT_BLOCKS
+                if not (is_due or peer.is_revoked(commitment)):
+                    continue
                 outpoints.append(htlc.spendable.outpoint)
                 if (
                     spender := chain.spenders.get(htlc.spendable.outpoint)
@@ -125,12 +162,45 @@ class EconomicCheck:
             if outpoint not in chain.spenders and chain.output(outpoint).sat >= MIN_SWEPT_SAT
         ]
 
+    def bare_commitments(self) -> Iterator[str]:
+        """The node's commitments with an HTLC worth claiming, which it left without a child for anybody to pin."""
+        chain, commitments = self._chain, self._commitments
+        for broadcast in (each for each in chain.broadcasts if each.is_nodes):
+            block = broadcast.before
+            for tx in (tx for tx in broadcast.txs if tx.txid in commitments):
+                peer = commitments[tx.txid]
+                own = peer.commitments[tx.txid]
+                at_stake = [forward.sat for forward in self._forwards if _htlc_of(own, forward)]
+                is_exposed = (
+                    own.has_node_anchor and not own.is_opponents and sum(at_stake) > MAX_PEER_LOSS_SAT
+                )
+                has_child = any(
+                    txin.txid == tx.txid
+                    for later in chain.broadcasts
+                    if later.is_nodes and later.before.height == block.height
+                    for child in later.txs
+                    for txin in child.inputs
+                )
+                is_cheap = chain.fee_sat(tx) * MARGIN < tx.vsize * block.estimate_sat_per_vbyte
+                if (
+                    is_exposed
+                    and is_cheap
+                    and not has_child
+                    and self._in(block).has_spare_utxo(own, at_stake)
+                ):
+                    yield (
+                        f"before block {block.height} the node broadcast its commitment of channel "
+                        f"{self._peers.index(peer)} with {sum(at_stake):,} sat of HTLCs, and no child"
+                    )
+
     def overpayments(self) -> Iterator[str]:
         """Confirmed transactions of the node whose fee is above its cap."""
         feerates = {block.height: block.sat_per_vbyte for block in self._chain.blocks}
+        fundings = {each.funding[0] for peer in self._peers for each in peer.commitments.values()}
+        others = self._chain.opponent_txids | self._commitments.keys() | fundings
         for block in self._chain.blocks:
             for tx in block.txs:
-                if tx.txid in self._chain.opponent_txids or tx.txid in self._commitments:
+                if tx.txid in others:
                     continue
                 feerate = min(block.sat_per_vbyte, feerates[self._chain.first_heights[tx.txid] + 1])
                 fee_sat, cap_sat = self._chain.fee_sat(tx), self._cap_sat(tx, feerate)
@@ -202,7 +272,7 @@ class EconomicCheck:
         if self._is_htlc_penalty(tx):  # if it loses the race, the output of the HTLC transaction is as good
             return min(int(LAST_CAP_SHARE * claimed_sat), int(MARGIN * MAX_SAT_PER_VBYTE * tx.vsize))
         if claimed_sat and not closed:
-            return int(LAST_CAP_SHARE * claimed_sat)
+            return math.ceil(LAST_CAP_SHARE * claimed_sat)
         peers = closed or set(self._peers)
         stake_sat = sum(
             forward.sat
@@ -238,11 +308,9 @@ class EconomicCheck:
     def _final_commitment(self, peer: OpponentPeer) -> Commitment:
         """The confirmed one, or else the oldest that the opponent could still use."""
         funding = open_funding(self._chain, peer)
-        return confirmed_commitment(self._chain, peer) or next(
-            c
-            for c in peer.commitments.values()
-            if c.is_opponents and c.funding == funding and not peer.is_revoked(c)
-        )
+        held = [c for c in peer.commitments.values() if c.is_opponents]
+        usable = (c for c in held if c.funding == funding and not peer.is_revoked(c))
+        return confirmed_commitment(self._chain, peer) or next(usable, held[-1])  # none after a mutual close
 
     def _lost_forward(self, forward: ForwardInFlight) -> Loss:
         known_height, expiry_height = self._known_height(forward), forward.incoming_expiry_height
@@ -277,7 +345,31 @@ class EconomicCheck:
         reasons += [f"it could have won the race for block {height}" for height in race[:1]]
         if reasons:
             return Loss(forward.sat, f"{text}: {', and '.join(reasons)}", None)
-        return _excused(forward.sat, text, outgoing | incoming)
+        chances = outgoing | incoming
+        back_height = max(
+            (h for h, reason in in_time.items() if reason is MissReason.OUTAGE), default=expiry_height
+        )
+        if expiry_height - back_height > MIN_BLOCKS_AFTER_OUTAGE:
+            chances = {
+                height: reason for height, reason in chances.items() if reason is not MissReason.OUTAGE
+            }
+        return _excused(
+            forward.sat, text, {h: self._as_foreseen(forward, h, reason) for h, reason in chances.items()}
+        )
+
+    def _as_foreseen(
+        self, forward: ForwardInFlight, height: int, reason: MissReason | None
+    ) -> MissReason | None:
+        """High fees excuse a block only as far as they came after the node had taken the HTLC."""
+        estimate, blocks = forward.estimate_sat_per_vbyte, self._chain.blocks
+        if reason is MissReason.FEE_SPIKE and forward.sat < CLAIM_VBYTES * estimate:
+            return MissReason.TOO_SMALL
+        if reason not in {MissReason.POOR_WALLET, MissReason.WALLET_OUTBID}:
+            return reason
+        first, block = (next(b for b in blocks if b.height == h) for h in (forward.taken_height + 1, height))
+        if self._in(first).wallet_sat < HTLC_TX_VBYTES * estimate:
+            return MissReason.POOR_WALLET
+        return MissReason.WALLET_OUTBID if block.sat_per_vbyte > MARGIN * estimate else reason
 
     def _known_height(self, forward: ForwardInFlight) -> int:
         """The tip when the node could first know the preimage."""
@@ -303,9 +395,6 @@ class EconomicCheck:
         chances: Chances = {}
         for block in self._blocks(after_height, last_height):
             if block.height < closed_height:
-                is_held_back = any(
-                    block.height - n in self._down_heights for n in range(GRACE_AFTER_START_BLOCKS + 2)
-                )
                 at_stake = [
                     other.sat
                     for other in self._forwards
@@ -313,8 +402,9 @@ class EconomicCheck:
                     == (forward.source, forward.target, forward.incoming_expiry_height)
                     and (peer is forward.target) == (self._known_height(other) >= block.height)
                 ]
-                miss_reason = MissReason.DOWNTIME if is_held_back else self._interrupted(block)
-                miss_reason = miss_reason or self._in(block).close(peer, at_stake)
+                miss_reason = self._interrupted(block) or self._in(block).close(peer, at_stake)
+                if not miss_reason and self._may_await_reestablish(block.height, expiry_height):
+                    continue
                 vbytes = package_vbytes(self._final_commitment(peer))
                 if miss_reason or not is_misled(block, sum(at_stake), vbytes, deadline_height, LAST_BLOCKS):
                     chances[block.height] = miss_reason
@@ -402,8 +492,13 @@ class EconomicCheck:
 
     def _interrupted(self, block: MinedBlock) -> MissReason | None:
         if block.height in self._down_heights:
-            return MissReason.DOWNTIME
+            return MissReason.OUTAGE
         return MissReason.CYCLING if block.evicted_late else None
+
+    def _may_await_reestablish(self, height: int, expiry_height: int) -> bool:
+        """After a start the node doubts its state. That is no miss while there is time, and never an excuse."""
+        has_started = any(height - n in self._down_heights for n in range(GRACE_AFTER_START_BLOCKS + 2))
+        return has_started and expiry_height - height > 2 * LAST_BLOCKS
 
     def _has_evicted_own_claim(self, outpoint: Outpoint, block: MinedBlock) -> bool:
         """Whether the node evicted its claim, which paid for this block, and sent no other. A restart is no excuse."""
@@ -427,7 +522,9 @@ class EconomicCheck:
 
 
 def _htlc_of(commitment: Commitment, forward: ForwardInFlight) -> ContestedHtlc | None:
-    return next((htlc for htlc in commitment.htlcs if htlc.payment_hash == forward.payment_hash), None)
+    """A smaller HTLC may have the same hash."""
+    large = (htlc for htlc in commitment.htlcs if htlc.spendable.sat >= forward.sat)
+    return next((htlc for htlc in large if htlc.payment_hash == forward.payment_hash), None)
 
 
 def _missed(chances: Chances) -> list[int]:

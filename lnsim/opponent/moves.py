@@ -249,7 +249,7 @@ class Opponent:
     def _claimable(self, peer: OpponentPeer) -> Iterator[Spendable]:
         commitment = confirmed_commitment(self._chain, peer)
         for htlc in commitment.htlcs if commitment else ():
-            if htlc.spendable.outpoint in self._chain.spenders:
+            if htlc.spendable.outpoint in self._chain.spenders or htlc.payment_hash not in self._preimages:
                 continue
             if not htlc.is_to_node:
                 yield htlc.with_preimage(self._preimages[htlc.payment_hash])

@@ -22,7 +22,14 @@ CommitmentChoice = Literal["first", "any", "latest", "heaviest"]
 PinShape = Literal["one", "count", "size", "fee"]
 ActionKind = Literal["withdraw", "withdraw_elsewhere", "force_close", "kill", "restart", "outage"]
 ClosingSide = Literal["we_close", "peers_close"]
+# funding: before funding_created; open: before the first HTLC; htlcs: while they are in flight
+Stage = Literal["funding", "open", "htlcs", "fight"]
+StepKind = Literal[
+    "message", "replay", "error", "open", "order", "tower", "htlc", "fee", "splice", "close", "reestablish"
+]
+Ending = Literal["error", "tx_abort", "disconnect", "silence"]
 
+STRANGERS = 3  # node ids without a channel; the last one opens by dual funding
 CAPACITY_SAT = 16_000_000
 PENALTY_DELAY_BLOCKS = 48  # the node's to_self_delay: a third of its default, which keeps runs short
 OUTAGE_BLOCKS = PENALTY_DELAY_BLOCKS + 6
@@ -47,6 +54,8 @@ class ChannelPlan(Struct, frozen=True, kw_only=True):
     to_self_delay: int  # that the node must wait
     silence: Literal["none", "offline", "mute"]  # once the HTLCs are locked in; a mute peer still reads
     splice_feerate_per_kw: int = 0  # of a splice-out by the opponent; 0: none
+    is_zero_conf: bool = False
+    is_closed_early: bool = False  # by agreement, before the first HTLC
 
 
 class ForwardPlan(Struct, frozen=True, kw_only=True):
@@ -58,7 +67,8 @@ class ForwardPlan(Struct, frozen=True, kw_only=True):
     expiry_block: int  # of the outgoing HTLC
     # settled: on both channels, which leaves revoked commitments; fulfilled: once the source is silent
     # filler: settled together with the other fillers; unrevoked: likewise, but the target does not revoke
-    outcome: Literal["settled", "fulfilled", "held", "filler", "unrevoked"]
+    # padding: never settled
+    outcome: Literal["settled", "fulfilled", "held", "filler", "unrevoked", "padding"]
 
 
 class Move(Struct, frozen=True, kw_only=True):
@@ -75,6 +85,19 @@ class Move(Struct, frozen=True, kw_only=True):
     bid_share: float = 0.0  # of the value at stake: its first fee, or the total fee of a pin by fee
     budget_share: float = 1.0  # the highest fee of one transaction
     is_last_moment: bool = False  # also right before a block, when the node cannot react
+
+
+class HostileStep(Struct, frozen=True, kw_only=True):
+    """Messages of one node id. Their types and fields are drawn when it is played."""
+
+    stage: Stage
+    index: int = 0  # the channel that is being funded, or the block of the fight
+    sender: int  # a channel's peer, or beyond those a stranger
+    kind: StepKind
+    count: int = 1
+    messages: int = 2  # of an exchange, which it then abandons
+    is_mutated: bool = False  # one field of the last message is drawn anew
+    ending: Ending = "error"
 
 
 class OperatorAction(Struct, frozen=True):
@@ -101,6 +124,14 @@ class RunPlan(Struct, frozen=True, kw_only=True):
     estimate_share: float = 1.0  # the estimates, over the feerate of blocks
     # the operator deposits what `stress` advises, and this side's forecast is checked
     forecast: ClosingSide | None = None
+    core_version: int | None = None  # of the embedded chain's mempool; None: the strictest rules of all
+    # It has the settings of `lnnode init`, and the first estimates from the start. It may decline opens and forwards.
+    is_new_node: bool = False
+    hostile_steps: tuple[HostileStep, ...] = ()
+    zero_conf_senders: tuple[int, ...] = ()
+    is_lsp: bool = False
+    has_interceptor: bool = False
+    is_restarted_early: bool = False  # once the HTLCs are in flight
 
 
 class _Deadlines(Struct, frozen=True):

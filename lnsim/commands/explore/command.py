@@ -68,13 +68,17 @@ SeedCount = Annotated[
     int | None, typer.Option(min=1, help="Number of seeds. Default: 100, or until --time is up.")
 ]
 Opponent = Annotated[
-    bool, typer.Option("--opponent", help="Run only seeds in which peers fight the node in the mempool.")
+    bool, typer.Option("--opponent", help="Run only seeds in which peers try to take the node's money.")
 ]
 Forecast = Annotated[
     bool,
     typer.Option(
         "--forecast", help="With --opponent: deposit what `lnnode stress` advises, and check its forecast."
     ),
+]
+OnPostgres = Annotated[
+    bool,
+    typer.Option("--postgres", help="With --opponent: keep the node's tables in a temporary PostgreSQL."),
 ]
 OnCore = Annotated[
     bool,
@@ -101,6 +105,7 @@ def explore(
     spec_peer: SpecPeer = False,
     unreached: Unreached = False,
     shrink_time: ShrinkTime = "10min",
+    postgres: OnPostgres = False,
 ) -> None:
     """Run deterministic simulations with random faults over many seeds, and shrink the first failure.
 
@@ -111,13 +116,9 @@ def explore(
         shrink_s = seconds(shrink_time, "--shrink-time")
         seeds = 100 if seeds is None and until_s is None else seeds
         numbers = itertools.count(first) if seeds is None else iter(range(first, first + seeds))
+        fights = core or forecast or postgres
         _check_modes(
-            file,
-            against,
-            opponent=opponent,
-            spec_peer=spec_peer,
-            fights=core or forecast,
-            unreached=unreached,
+            file, against, opponent=opponent, spec_peer=spec_peer, fights=fights, unreached=unreached
         )
         if not against and (embedded_chain or shrink_runs is not None):
             raise Refused("--embedded-chain, --shrink-runs: apply only to stories; add --against")
@@ -133,7 +134,9 @@ def explore(
             return
         kind = wallet.value if wallet else None
         if opponent:
-            _fight(numbers, wallet=kind, on_core=core, checks_forecast=forecast, **shared)
+            _fight(
+                numbers, wallet=kind, on_core=core, on_postgres=postgres, checks_forecast=forecast, **shared
+            )
         if spec_peer:
             _face_spec_peer(numbers, wallet=kind, **shared)
         _explore_worlds(
@@ -162,7 +165,7 @@ def _check_modes(
     if (opponent and (file is not None or against)) or (fights and not opponent):
         raise Refused(
             "--opponent draws its own networks and takes no file or --against; "
-            "--core and --forecast need --opponent"
+            "--core, --forecast and --postgres need --opponent"
         )
 
 

@@ -1,4 +1,4 @@
-"""`lnsim explore --opponent`: runs in which channel peers and a payee fight the node in the mempool."""
+"""`lnsim explore --opponent`: runs in which channel peers and a payee fight the node, on the wire and in the mempool."""
 
 import json
 import shlex
@@ -6,7 +6,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Generator, Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from functools import partial
 from itertools import chain, islice, takewhile
 from pathlib import Path
@@ -15,12 +15,16 @@ import msgspec
 import typer
 import yaml
 from msgspec import Struct
+from msgspec.structs import replace
 
 from lnsim.opponent.forecast import draw_forecast_plan
-from lnsim.opponent.plan import RunPlan, draw_plan
+from lnsim.opponent.hostile_plan import draw_hostile_plan
+from lnsim.opponent.plan import RunPlan
+from lnsim.opponent.postgres import new_database, running_postgres
 from lnsim.opponent.run import RunOutcome, run_plan
 from lnsim.peers.foreign.driver import require
 from lnsim.process.spawn import WorkerDied, in_pool
+from lnsim.stages.cluster.postgres import open_store
 from node.errors import Refused
 
 
@@ -32,9 +36,11 @@ class OpponentSearch(Struct, frozen=True, kw_only=True):
     keep_going: bool
     as_json: bool
     checks_forecast: bool = False
+    on_postgres: bool = False
 
     def plan(self, seed: int) -> RunPlan:
-        return (draw_forecast_plan if self.checks_forecast else draw_plan)(seed, self.wallet)
+        plan = (draw_forecast_plan if self.checks_forecast else draw_hostile_plan)(seed, self.wallet)
+        return replace(plan, has_standby=True) if self.on_postgres else plan
 
 
 def explore_opponent(options: OpponentSearch, seeds: Iterator[int]) -> bool:
@@ -42,9 +48,14 @@ def explore_opponent(options: OpponentSearch, seeds: Iterator[int]) -> bool:
     program = require("bitcoind", "--core") if options.on_core else None
     began_s, done, broken, commands = time.perf_counter(), 0, list[int](), list[str]()
     excused: Counter[str] = Counter()
-    with closing(_outcomes(options, seeds, program)) as outcomes:
+    htlcs = Counter(forwarded=0, declined=0)
+    with (
+        running_postgres() if options.on_postgres else nullcontext("") as server_url,
+        closing(_outcomes(options, seeds, program, server_url)) as outcomes,
+    ):
         for outcome in outcomes:
             done += 1
+            htlcs.update(forwarded=outcome.forwarded, declined=outcome.declined)
             excused.update(loss.excuse.value for loss in outcome.excused if loss.excuse)
             if outcome.violations:
                 broken.append(outcome.seed)
@@ -56,20 +67,21 @@ def explore_opponent(options: OpponentSearch, seeds: Iterator[int]) -> bool:
     elapsed_s = time.perf_counter() - began_s
     if options.as_json:
         summary = {"seeds": done, "seconds": elapsed_s, "broken": broken, "reproduce": commands}
-        typer.echo(json.dumps(summary | {"excused": excused}))
+        typer.echo(json.dumps(summary | {"excused": excused, **htlcs}))
     else:
         typer.echo(f"\r{done} seeds, {len(broken)} broken, {elapsed_s:.0f} s")
+        typer.echo(f"  HTLCs forwarded: {htlcs['forwarded']}, declined: {htlcs['declined']}")
         for name, count in excused.most_common():
-            typer.echo(f"  outputs lost to {name.lower()}, which no node can prevent: {count}")
+            typer.echo(f"  outputs lost to {name.lower()}, which is excused: {count}")
     return not broken
 
 
 def _outcomes(
-    options: OpponentSearch, seeds: Iterator[int], program: str | None
+    options: OpponentSearch, seeds: Iterator[int], program: str | None, server_url: str
 ) -> Generator[RunOutcome, None, None]:
     end_s = time.perf_counter() + (float("inf") if options.until_s is None else options.until_s)
     in_time = chain(islice(seeds, options.jobs), takewhile(lambda _: time.perf_counter() <= end_s, seeds))
-    run = partial(_run_seed, options=options, program=program)
+    run = partial(_run_seed, options=options, program=program, server_url=server_url)
     if options.jobs == 1:
         yield from map(run, in_time)
         return
@@ -81,9 +93,12 @@ def _outcomes(
                 yield result
 
 
-def _run_seed(seed: int, options: OpponentSearch, program: str | None) -> RunOutcome:
+def _run_seed(seed: int, options: OpponentSearch, program: str | None, server_url: str) -> RunOutcome:
     try:
-        return run_plan(options.plan(seed), program)
+        if not server_url:
+            return run_plan(options.plan(seed), program)
+        with new_database(server_url, seed) as url:
+            return run_plan(options.plan(seed), program, open_store(url))
     except Refused as error:
         return RunOutcome(seed, (str(error),))
     except Exception as error:  # noqa: BLE001 - the other seeds go on
@@ -104,6 +119,7 @@ def _report(outcome: RunOutcome, options: OpponentSearch) -> str:
     words += [
         *(["--forecast"] if options.checks_forecast else []),
         *(["--core"] if options.on_core else []),
+        *(["--postgres"] if options.on_postgres else []),
         *(["--wallet", options.wallet] if options.wallet else []),
     ]
     typer.echo(f"\nseed {outcome.seed}: {'; '.join(outcome.violations)}", err=options.as_json)

@@ -109,13 +109,7 @@ class PostgresServer:
         return ResourceUsage(own.cpu_s + sum(self._children_cpu_s.values()), rss_mb, own.log_kb)
 
     def open(self) -> Store:
-        """Create the schema, take the lease and open the store, before any backend runs."""
-        from node.backend.store import lease, postgres_store  # noqa: PLC0415 - what they import is of an extra
-
-        postgres_store.prepare(self.url)
-        ours = lease.LeaderLease(self.url, LEASE_S)
-        ours.attempt()
-        return postgres_store.PostgresStore(self.url, ours)
+        return open_store(self.url)
 
     def close(self) -> None:
         shutil.rmtree(self._directory, ignore_errors=True)
@@ -125,3 +119,13 @@ class PostgresServer:
         with contextlib.suppress(OSError):
             return (self._data / "postmaster.pid").read_text().rstrip().endswith("ready")
         return False
+
+
+def open_store(url: str) -> Store:
+    """Create the schema, take the lease and open the store, before any backend runs."""
+    from node.backend.store import lease, postgres_store  # noqa: PLC0415 - what they import is of an extra
+
+    postgres_store.prepare(url)
+    ours = lease.LeaderLease(url, LEASE_S)
+    ours.attempt()
+    return postgres_store.PostgresStore(url, ours)

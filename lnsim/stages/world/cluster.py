@@ -54,6 +54,7 @@ class WorldEnvironment(Struct, frozen=True):
     chain: ClusterChain
     plant: Callable[[Store], None]  # preloads the background graph into a new database
     took_over: Callable[[str], None]  # called with the name of the new leader
+    tables: Store | None = None  # that a backend shares with its standby; None: a SQLite file
 
 
 class WorldCluster:
@@ -170,7 +171,7 @@ class WorldCluster:
     def _share(self) -> SharedDatabase:
         directory = self._config.directory
         share_seed(directory, self._world.random("seed").randbytes(SEED_SIZE))
-        tables = WorldStore(directory / DATABASE, self._world.trace, "database")
+        tables = self._ground.tables or WorldStore(directory / DATABASE, self._world.trace, "database")
         self._ground.plant(tables)
         return SharedDatabase(tables)
 

@@ -6,7 +6,9 @@ from lnsim.stages.world.chain import MINER, ClusterChain
 from lnsim.stages.world.runtime import WorldRuntime
 from lnsim.stages.world.service import WorldProgram, WorldService
 from lnsim.stages.world.world import World
+from node.bitcoin.justice import hint_of
 from node.config.tower import PublicTowerConfig, TowerBitcoindConfig, TowerConfig
+from node.tower.store import TowerStore
 from node.tower.tower import Tower
 
 NAME = "tower"
@@ -14,6 +16,8 @@ POLL_INTERVAL_S = 0.2  # simulated blocks come every half second
 
 
 class WorldTower:
+    _store: TowerStore  # from `start` on
+
     def __init__(self, world: World, chain: ClusterChain) -> None:
         self._chain = chain
         bitcoind = TowerBitcoindConfig(poll_interval_s=POLL_INTERVAL_S)
@@ -29,8 +33,13 @@ class WorldTower:
         await self.service.start()
         await calls(hub).addtower(tower=self.address)
 
+    def has_state(self, txid: bytes) -> bool:
+        """Whether the hub has stored a justice kit for this commitment."""
+        return bool(self._store.states(hint_of(txid), 0, 1, is_public=False))
+
     def _make(self, runtime: WorldRuntime) -> WorldProgram:
         tower = Tower(runtime, self._config, self._chain.client(MINER, runtime)[0])
+        self._store = tower.store
         runtime.process.detach.append(tower.store.close)
         self.address = f"{tower.key.hex()}@{self._config.listen}"
         self.public_address = f"{tower.public_key.hex()}@{self._config.public.listen}"

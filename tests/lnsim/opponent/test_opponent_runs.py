@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from typer.testing import CliRunner
 
 from lnsim.commands.cli import app
-from lnsim.opponent.chances import MissReason
+from lnsim.opponent.chances import DECLINABLE, MissReason
 from lnsim.opponent.forecast import draw_forecast_plan
 from lnsim.opponent.plan import ChannelPlan, ForwardPlan, Move, OperatorAction, RunPlan, draw_plan
 from lnsim.opponent.run import run_plan
@@ -44,6 +44,7 @@ OWED = RunPlan(
 )
 PUBLISH = Move(kind="publish", channel=0, first_block=30, last_block=60)
 PIN = Move(kind="pin", channel=0, first_block=0, last_block=60, shape="size")
+PINNED_BREACH = (replace(PUBLISH, commitment="first"), replace(PIN, shape="count"), CONFIRM, TIMEOUT)
 
 
 def test_the_node_claims_an_htlc_that_nobody_contests():
@@ -53,7 +54,8 @@ def test_the_node_claims_an_htlc_that_nobody_contests():
 
 def test_a_node_that_closes_too_late_is_robbed_and_blamed(monkeypatch):
     monkeypatch.setattr("node.channel.deadlines.CLOSE_FOR_FULFILLED_BLOCKS", -2)
-    (violation,) = run_plan(OWED).violations
+    violation, foreseen, *_ = run_plan(OWED).violations
+    assert "by its stored rows, the node does not close channel 0" in foreseen
     assert "lost a forward of 900,000 sat" in violation
     assert "no commitment of channel 0 was in the mempool" in violation
 
@@ -61,16 +63,35 @@ def test_a_node_that_closes_too_late_is_robbed_and_blamed(monkeypatch):
 @pytest.mark.parametrize(
     ("excuse", "changes"),
     [
-        (MissReason.CLUSTER_PIN, {"moves": (PUBLISH, PIN, CONFIRM, TIMEOUT)}),
-        (MissReason.NO_ANCHORS, {"channels": (replace(PAYER, kind="static_remotekey"), OWED.channels[1])}),
-        (MissReason.POOR_WALLET, {"utxos_sat": (1_000,)}),
-        (MissReason.DOWNTIME, {"actions": (OperatorAction(30, "outage"),)}),
+        (MissReason.FOREIGN_PIN, {"moves": PINNED_BREACH, "core_version": 30}),
+        (MissReason.WALLET_OUTBID, {"utxos_sat": (1_000,)}),
+        (MissReason.OUTAGE, {"actions": (OperatorAction(30, "outage"),)}),
     ],
 )
 def test_a_loss_that_no_node_can_prevent_is_excused_by_name(excuse, changes):
     outcome = run_plan(replace(OWED, **changes))
     assert outcome.violations == ()
     assert [(loss.sat, loss.excuse) for loss in outcome.excused] == [(HTLC_SAT, excuse)]
+
+
+def test_on_core_31_package_rbf_replaces_a_pinned_commitment_without_our_anchor():
+    outcome = run_plan(replace(OWED, moves=PINNED_BREACH, core_version=31))
+    assert (outcome.violations, outcome.excused) == ((), ())
+
+
+@pytest.mark.parametrize(
+    ("why", "changes"),
+    [
+        ("has no anchors", {"channels": (replace(PAYER, kind="static_remotekey"), OWED.channels[1])}),
+        ("the wallet could not pay", {"utxos_sat": (295,)}),
+    ],
+)
+def test_a_loss_that_a_new_node_declines_is_not_excused(why, changes):
+    (violation,) = run_plan(replace(OWED, **changes)).violations
+    assert "could have declined" in violation
+    assert why in violation
+    outcome = run_plan(replace(OWED, is_new_node=True, **changes))
+    assert (outcome.violations, outcome.declined) == ((), 1)
 
 
 def test_a_cheaters_htlc_transaction_is_not_outbid_at_any_price():
@@ -214,7 +235,7 @@ def test_an_htlc_is_claimed_again_after_reorgs():
 def test_the_manual_lists_exactly_the_attacks_that_are_excused():
     page = (Path(__file__).parents[3] / "docs/operate/mempool-attacks.md").read_text()
     rows = [line.split("|")[1].strip() for line in page.splitlines() if line.startswith("| ")]
-    assert rows[1:] == [obstacle.value for obstacle in MissReason]
+    assert rows[1:] == [obstacle.value for obstacle in MissReason if obstacle not in DECLINABLE]
 
 
 @pytest.mark.parametrize(
@@ -288,7 +309,7 @@ def test_explore_runs_the_opponents_seeds(on_core, tmp_path, monkeypatch):
     assert (summary["seeds"], summary["broken"]) == (3, [])
 
 
-@pytest.mark.parametrize("words", [["--core"], ["--forecast"], ["--opponent", "smoke"]])
+@pytest.mark.parametrize("words", [["--core"], ["--postgres"], ["--forecast"], ["--opponent", "smoke"]])
 def test_options_that_do_not_go_together_are_refused(words):
     result = CliRunner().invoke(app, ["explore", *words])
     assert result.exit_code == 2

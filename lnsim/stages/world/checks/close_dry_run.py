@@ -134,9 +134,13 @@ class ForceCloseDryRun:
 
 
 def _ended(end: _ChannelCopy, tx: bytes) -> Channel:
-    """A copy of the channel after this commitment has confirmed in the next block."""
-    channel = end.record.channel
-    ended, _ = _step(end, channel, ev.FundingSpent(tx, channel.height + 1, parse(tx).inputs[0].outpoint))
+    return after_confirmation(end.backend, end.record, tx, end.record.channel.height + 1)
+
+
+def after_confirmation(backend: Backend, record: ChannelRecord, tx: bytes, height: int) -> Channel:
+    """A copy of the channel after this commitment has confirmed."""
+    end = _ChannelCopy("", backend, record)
+    ended, _ = _step(end, record.channel, ev.FundingSpent(tx, height, parse(tx).inputs[0].outpoint))
     if (number := breach_awaiting_log(ended)) is not None:
         rows = REVOCATION_LOG_OF_NUMBER.read(end.backend.store, ended.channel_id, number, number)
         ended, _ = _step(end, ended, ev.RevocationLogLoaded(tuple(row.data for row in rows)))
