@@ -2,7 +2,7 @@
 
 import asyncio
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from statistics import mean, median
 from typing import Protocol
 
@@ -13,7 +13,15 @@ from lnsim.process.api_client import CallFailed, calls
 from lnsim.process.waiting import all_of, wait_until
 from lnsim.run.checks.afterwards import pay
 from lnsim.run.context import RunContext
-from lnsim.scenario.model import MAX_DURATION_S, ChannelsSpec, ClusterSpec, PeersSpec, Scenario, Topology
+from lnsim.scenario.model import (
+    MAX_DURATION_S,
+    ChannelsSpec,
+    ClusterSpec,
+    GraphSpec,
+    PeersSpec,
+    Scenario,
+    Topology,
+)
 from lnsim.scenario.workloads import ANY_FRONTEND, BACKEND
 
 PAYERS, PAYEES = "payers", "payees"
@@ -53,9 +61,9 @@ class FailoverCluster(Protocol):
         ...
 
 
-def scenario_of(cluster: ClusterSpec) -> Scenario:
+def scenario_of(cluster: ClusterSpec, graph: GraphSpec | None = None) -> Scenario:
     peers = PeersSpec(count=PAIRS, channels=ChannelsSpec(capacity_sat=CAPACITY_SAT))
-    topology = Topology(cluster=cluster, peers={PAYERS: peers, PAYEES: peers})
+    topology = Topology(cluster=cluster, peers={PAYERS: peers, PAYEES: peers}, graph=graph)
     return Scenario(duration_s=MAX_DURATION_S, topology=topology)
 
 
@@ -91,11 +99,19 @@ class FailoverRunner:
         if await self._time_until_paid(self._context.clock.now_s()) is None:
             raise CallFailed("payments do not settle, before anything was killed")
         figures = {
-            kind: summarize([await self._play_round(kind) for _ in range(rounds)], self.limit_s)
+            kind: summarize(
+                [await self._play_round(kind, self._cluster.kill) for _ in range(rounds)], self.limit_s
+            )
             for kind in (ANY_FRONTEND, BACKEND)
         }
         await self._wait_until_healthy()
         return figures
+
+    async def play_with(self, fault: Callable[[str], Awaitable[None]], rounds: int) -> Figures:
+        """Rounds in which this hits the leading backend, in place of a kill."""
+        played = [await self._play_round(BACKEND, fault) for _ in range(rounds)]
+        await self._wait_until_healthy()
+        return summarize(played, self.limit_s)
 
     async def _wait_until_healthy(self) -> None:
         async def is_healthy() -> bool:
@@ -103,7 +119,7 @@ class FailoverRunner:
 
         await wait_until(is_healthy, self.limit_s, "all processes and peers back")
 
-    async def _play_round(self, kind: str) -> FailoverRound:
+    async def _play_round(self, kind: str, fault: Callable[[str], Awaitable[None]]) -> FailoverRound:
         """Kill the leading backend, or the frontend with the most peers, while each payer has a payment under way."""
         context = self._context
         await self._wait_until_healthy()
@@ -117,7 +133,7 @@ class FailoverRunner:
             context.background.begin(self._pay(payer, payee), "interrupted payment")
         await asyncio.sleep(self._random.uniform(0, MAX_HEAD_START_S))
         killed_s = context.clock.now_s()
-        await self._cluster.kill(process)
+        await fault(process)
         peers_back_s, paid_s = await all_of(self._time_until_back(killed_s), self._time_until_paid(killed_s))
         await context.background.wait(self.limit_s)
         return FailoverRound(peers_back_s, paid_s, peers_served, self._payments_failed)

@@ -182,11 +182,12 @@ BENCHMARKS = {
         ),
         Benchmark(
             "failover",
-            "peers back and payments settled, after a frontend or the leading backend is killed",
+            "peers back and payments settled, after a frontend or the leading backend is lost",
             failover.run,
             (
                 BenchmarkGoal(("frontend", "failed_rounds"), at_most=0.0),
                 BenchmarkGoal(("backend", "failed_rounds"), at_most=0.0),
+                BenchmarkGoal(("frozen", "failed_rounds"), at_most=0.0),
             ),
             lacks=busy.lacks_postgres,
         ),

@@ -225,7 +225,11 @@ def test_postgresql_over_tls_against_sqlite(plan, monkeypatch):
 def test_failover_is_timed_after_each_kind_of_kill(plan):
     figures = BENCHMARKS["failover"].run(replace(plan, failover_rounds=1, lease_s=6.0))
     frontend, backend = figures["frontend"], figures["backend"]
-    assert (frontend["failed_rounds"], backend["failed_rounds"]) == (0, 0)
+    assert (frontend["failed_rounds"], backend["failed_rounds"], figures["frozen"]["failed_rounds"]) == (
+        0,
+        0,
+        0,
+    )
     assert 4 <= frontend["peers_served"] <= backend["peers_served"] == 8
     assert min(frontend["peers_back"]["median_s"], frontend["paid"]["median_s"]) > 0
     assert min(backend["peers_back"]["median_s"], backend["paid"]["median_s"]) > 0
