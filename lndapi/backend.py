@@ -36,6 +36,8 @@ ANSWER_LOST = "the node's answer was lost, and the call may have been carried ou
 class BackendClient:
     """The transport under `HandlerContext.api`. Use it with `async with`."""
 
+    can_fail_over = False
+
     def __init__(self, address: str, password: str = "", authority: str = "") -> None:
         """Raises Refused."""
         try:
@@ -45,6 +47,7 @@ class BackendClient:
                 raise Refused(f"api_authority: {error}") from error
             raise
         self._connection = AsyncFailoverClient(endpoints, MAX_CONNECTIONS)
+        self.can_fail_over = len(endpoints.all) > 1
         self.uses_tls = any(each.tls for each in endpoints.all)
         self._streaming = Counter[str]()
 

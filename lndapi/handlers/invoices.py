@@ -7,7 +7,7 @@ from functools import partial
 
 from lndapi.calls import serve
 from lndapi.errors import GrpcCode, LndError, invalid, request_error
-from lndapi.events import ClientSubscription
+from lndapi.events import STOPPING, ClientSubscription
 from lndapi.features import feature_map
 from lndapi.handlers import request_fields, spending
 from lndapi.handlers.invoice_views import fallback, invoice_state, shown_invoice
@@ -26,6 +26,7 @@ DEFAULT_EXPIRY_S, MAX_EXPIRY_S = 86_400, 365 * 86_400  # these and the next thre
 MAX_MEMO_BYTES = 1_024
 MIN_CLTV_EXPIRY = 24
 MAX_HINTS = 20
+MAX_RESUMES, RESUME_PAUSE_S = 3, 0.2  # in a row without a subscription; each looks for a leader itself
 EXPIRY_LOOK_S = 5.0  # between polls of an invoice that has expired by our clock, but not the node's
 UNKNOWN_INVOICE = "unable to locate invoice"
 PENDING = (ln.Invoice.OPEN, ln.Invoice.ACCEPTED)
@@ -288,25 +289,51 @@ async def _page(
 async def subscribe_invoices(
     node: HandlerContext, request: ln.InvoiceSubscription
 ) -> AsyncIterator[ln.Invoice]:
-    """Stream each invoice when it is created and when it is settled, after a replay from the client's indexes."""
-    async with node.news.listen("invoice") as events:
-        added, settled = min(request.add_index, MAX_INDEX), min(request.settle_index, MAX_INDEX)
-        while added and (page := await _page(node, after=added, count=MAX_LISTED)):
-            for view in page:
-                yield shown_invoice(view)
-            added = page[-1]["number"]
-        while settled and (page := await _page(node, state="settled", after=settled, count=MAX_LISTED)):
-            for view in page:
-                if view["paid"]:
-                    yield shown_invoice(view)
-            settled = page[-1]["paid_number"]
-        async for view in events:
-            if view["paid"] and view["paid_number"] > settled:
-                settled = view["paid_number"]
-                yield shown_invoice(view)
-            elif view["state"] == "open" and view["number"] > added:
-                added = view["number"]
-                yield await _shown(node, view)
+    """Stream each invoice when it is created and when it is settled, after a replay from the client's indexes.
+
+    With several backends it goes on after a failover, by a replay from what it has sent.
+    """
+    added, settled = min(request.add_index, MAX_INDEX), min(request.settle_index, MAX_INDEX)
+    failures = 0
+    if resumes := node.ask.can_fail_over:
+        added = added or sum(view["number"] for view in await node.api.invoices(count=1))
+        settled = settled or sum(
+            view["paid_number"] for view in await node.api.invoices(state="settled", count=1)
+        )
+    while True:
+        try:
+            async with node.news.listen("invoice") as events:
+                while (added or resumes) and (page := await _page(node, after=added, count=MAX_LISTED)):
+                    for view in page:
+                        # A client that has not asked for this replay must see each settlement once.
+                        if not view["paid"] or (request.add_index and not failures):
+                            yield shown_invoice(view)
+                    added = page[-1]["number"]
+                while (settled or resumes) and (
+                    page := await _page(node, state="settled", after=settled, count=MAX_LISTED)
+                ):
+                    for view in page:
+                        if view["paid"]:
+                            yield shown_invoice(view)
+                    settled = page[-1]["paid_number"]
+                failures = 0
+                async for view in events:
+                    if view["paid"] and view["paid_number"] > settled:
+                        settled = view["paid_number"]
+                        yield shown_invoice(view)
+                    elif view["state"] == "open" and view["number"] > added:
+                        yield await _shown(node, view)
+                        added = view["number"]
+        except LndError as error:
+            failures += 1
+            if (
+                not resumes
+                or error is STOPPING
+                or error.code is not GrpcCode.UNAVAILABLE
+                or failures > MAX_RESUMES
+            ):
+                raise
+        await asyncio.sleep(RESUME_PAUSE_S)
 
 
 @serve("invoicesrpc.Invoices.SubscribeSingleInvoice", reads="r_hash")

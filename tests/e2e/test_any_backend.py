@@ -5,6 +5,7 @@ import re
 import signal
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
 
 import psycopg
 import pytest
@@ -13,6 +14,11 @@ from backend_pair import PATIENCE_S, Pair, edit, started
 from typer.testing import CliRunner
 from waiting import block_until
 
+from lndapi.backend import BackendClient
+from lndapi.events import EventFanout
+from lndapi.handlers.invoices import subscribe_invoices
+from lndapi.node import HandlerContext
+from lndapi.protos.lightning_pb2 import InvoiceSubscription
 from node.cli import app
 from node.client import Client
 from node.errors import ErrorCode, Refused
@@ -146,3 +152,18 @@ def test_a_call_under_way_at_a_leader_that_freezes_is_reported_as_unknown_and_no
             next(events)
     assert len(client.invoices()) <= 1
     assert client.call("role")["role"] == "leader"
+
+
+async def test_lnds_invoice_stream_goes_on_after_a_leader_freezes(pair: Pair):
+    pair.kill(pair.leader)
+    pair.rejoin()
+    backend = BackendClient(f"{pair.address(pair.leader)},{pair.address(pair.standby)}", "all")
+    for memo in ("seen", "before"):
+        await backend("invoice", amount_msat=1_000, description=memo)
+    request = InvoiceSubscription(add_index=(await backend("invoices", count=2))[1]["number"])
+    async with aclosing(subscribe_invoices(HandlerContext(backend, EventFanout(backend)), request)) as stream:
+        assert (await anext(stream)).memo == "before"
+        pair.processes[pair.leader].send_signal(signal.SIGSTOP)
+        await backend("getinfo")
+        await backend("invoice", amount_msat=1_000, description="missed")
+        assert (await anext(stream)).memo == "missed"
