@@ -39,6 +39,7 @@ class TlsListener:
 
     def start(self, spawn: Spawn) -> None:
         self._accepting = spawn(self._accept(), "link port")
+        self._accepting.add_done_callback(lambda _: self._socket.close())  # if it is cancelled before it runs
 
     def close(self) -> None:
         """Cancel the tasks. The accept task closes the socket, since the loop may still be watching it."""
