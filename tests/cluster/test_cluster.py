@@ -188,6 +188,14 @@ async def test_a_frontend_cut_off_is_noticed_and_its_peers_come_in_elsewhere(sit
         assert set(FRONTENDS) & set(shown.split()) == {other}
         await until(lambda: balanced(site, lost, "DOWN"), 60, "the balancer has taken it out")
         await until(lambda: firing(site, "HostGone"), 60, "Prometheus says so")
+
+        async def is_named():
+            return any(
+                each["code"] == "frontend_down" and lost in each["text"]
+                for each in await site.api.call("alarms")
+            )
+
+        await until(is_named, 60, "an alarm names it")
     host.heal()
     await until(lambda: serving(site), 60, "both serve")
     await until(lambda: taken_in(site), 60, "the balancer takes both")

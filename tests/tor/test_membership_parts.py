@@ -6,8 +6,8 @@ import pytest
 from coincurve import PrivateKey
 
 from node.membership.join_protocol import JoinToken
-from tor import handshake, key_backup, keyfile
-from tor.config import OnionServiceConfig, load
+from tor import handshake, key_backup, keyfile, service_state, status
+from tor.config import OnionServiceConfig, TargetConfig, load
 from tor.errors import PermanentError
 from tor.following import targets_of
 from tor.joining import LntorRoster, RosterFrontend, parse_token
@@ -82,3 +82,18 @@ def test_proof_of_work_needs_a_newer_tor_in_ephemeral_mode():
     for version in ("0.4.8.16", "0.4.9.1-alpha (git-5)"):
         with pytest.raises(PermanentError, match=r"0\.4\.9\.2"):
             check_version(version, ephemeral)
+
+
+def test_the_leader_is_told_the_state_of_tor_and_not_of_lntor():
+    target = "127.0.0.1:9735"
+    state = service_state.new_state(
+        service_state.ServiceRules(9735, 1, 1, 0.0), (TargetConfig(address=target),)
+    )
+    for event, trouble in (
+        (service_state.ControlConnected("0.4.8"), ""),
+        (service_state.TargetProbed(target, False, "refused"), "it reaches no frontend"),
+        (service_state.TargetProbed(target, True, ""), ""),
+        (service_state.ControlLost("closed"), "Tor does not answer on its control port"),
+    ):
+        state, _ = service_state.step(state, event, 0.0)
+        assert status.trouble(state) == trouble

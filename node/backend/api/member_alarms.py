@@ -46,7 +46,7 @@ class StandbyDown(Alarm, subject=Subject.CLUSTER, caused_by=(*CANNOT_COMMIT, Cha
 
 
 class FrontendDown(Alarm, subject=Subject.CLUSTER, caused_by=(*CANNOT_COMMIT, NoFrontend)):
-    """A frontend has had no link to the leader for 10 s. One that leaves the membership by itself raises no alarm.
+    """A frontend has had no link to the leader for 10 s. After a scale-in, this ends when it leaves the membership.
 
     Start it and read its log, or run `lnnode remove NAME`.
     """
@@ -188,7 +188,7 @@ def _down(membership: ClusterMembership, row: MemberRow) -> Iterator[Alarm]:
             yield BalancerDown(f'the balancer "{row.name}" {state}', remedy, urgent=False)
         case "tor":
             yield TorDown(f'the Tor host "{row.name}" is down: {why}', remedy, urgent=False)
-        case "frontend" if not row.remove_after_s and membership.unlinked_s(row) > DOWN_AFTER_S:
+        case "frontend" if membership.unlinked_s(row) > DOWN_AFTER_S:
             yield FrontendDown(f'the frontend "{row.name}" has no link to the leader', remedy, urgent=False)
 
 

@@ -283,7 +283,10 @@ class PostgresStore(Store):
 
     def replication(self) -> Replication:
         hosts = (each.get("hostaddr") or each.get("host", "") for each in self._lease.servers.hosts)
-        return read_replication(self.reader, tuple(hosts))
+        try:
+            return read_replication(self.reader, tuple(hosts))
+        except psycopg.Error as error:  # a managed server may hide these views, which must not stop the node
+            raise StoreUnavailable(f"database: {text_of(error)}") from error
 
     def note_progress(self) -> None:
         self._lease.note_progress()

@@ -8,6 +8,7 @@ import pytest
 from missing import installed
 from msgspec.structs import replace
 from ports import HOST, free_port
+from waiting import block_until
 
 from node.config.balancer import BalancerConfig
 from node.config.cluster import ClusterConfig
@@ -55,6 +56,16 @@ def test_servers_change_in_the_running_process_and_in_its_file(config):
         assert haproxy._pid() == pid
     text = Path(config.haproxy_config).read_text()
     assert (moved.proxy_listen in text, "server f1" in text) == (True, False)
+
+
+def test_a_haproxy_that_is_down_or_reaches_no_frontend_is_reported(config):
+    with closing(HaproxyController(replace(config, max_connections_per_address=50))) as haproxy:
+        assert "restart HAProxy" in haproxy.trouble()
+        haproxy.update([frontend("f1", free_port())])
+        assert haproxy.trouble() == ""
+        haproxy.update([frontend("f2", free_port(), f"{HOST}:{free_port()}")])
+        block_until(lambda: haproxy.trouble() == "HAProxy reaches no frontend")
+    assert "sc0_conn_cur gt 50" in Path(config.haproxy_config).read_text()
 
 
 def test_a_file_that_is_invalid_or_does_not_load_leaves_the_old_one(config):
