@@ -71,7 +71,10 @@ class BumpBuilder:
         selection = self._inputs.select(replace(job, paid_sat=paid_sat), feerate_per_kw, budget_sat, ())
         if selection is None or selection.feerate_per_kw < feerate_per_kw:
             return 0
-        self._draft.add(job, selection, ())
+        # later bumps rise from the feerate at which the commitment waits
+        self._draft.add(
+            job, replace(selection, feerate_per_kw=max(feerate_per_kw, commitment.feerate_per_kw)), ()
+        )
         return selection.fee_sat
 
     def _serve(

@@ -236,7 +236,7 @@ class PlannerInputBuilder:
             if pending.weight and not pending.is_doubted:
                 together = (found.fee_sat + pending.fee_sat) * 1_000 // (found.weight + pending.weight)
                 pending = replace(pending, feerate_per_kw=min(pending.feerate_per_kw, together))
-                self._sweeps.adopt(anchor, SweepTx(txid, pending.feerate_per_kw))
+                self._sweeps.adopt(anchor, SweepTx(txid, max(found.feerate_per_kw, pending.feerate_per_kw)))
         else:  # what waits in its place has failed to confirm just as a child of ours would have
             rival_per_kw = pending.feerate_per_kw if pending and not pending.is_doubted else 0
             if (tried_per_kw := max(found.feerate_per_kw, rival_per_kw)) > self._sweeps.last(anchor, 0)[0]:

@@ -106,14 +106,18 @@ async def test_a_fresh_force_close_shows_what_is_to_come(rig, closer):
     else:
         rig.ledger.rpc("sendrawtransaction", rig.commitment_of(rig.bob).hex())
     await rig.bench.until(lambda: rig.channel(rig.bob).spent)
-    assert (await states(rig), await owned_sat(rig)) == (["normal", "force closing"], 100_800_000)
+    await rig.seen()
+    # the CPFP child of our commitment spends its anchor too
+    total_sat = 100_800_000 - (min(rig.ledger.mempool_fees()) - 330) * (closer == "we")
+    change_sat = (await rig.ask("wallet"))["unconfirmed_sat"]
+    assert (await states(rig), await owned_sat(rig) + change_sat) == (["normal", "force closing"], total_sat)
     shown = await lnnode(rig.ask, maintenance.closes)
     assert re.search(
         r"350,000 .*144 blocks after" if closer == "we" else r"350,000 .*once the commitment", shown
     )
     assert re.search(rf"50,000 .*from block {rig.height + 51}", shown)
     await rig.blocks(1)
-    assert (await states(rig), await owned_sat(rig)) == (["normal", "force closed"], 100_800_000)
+    assert (await states(rig), await owned_sat(rig)) == (["normal", "force closed"], total_sat)
     assert "commitment confirms" not in await lnnode(rig.ask, maintenance.closes)
 
 

@@ -128,7 +128,8 @@ async def test_a_day_reconciles_from_the_csv_alone(rig):
     assert await reconciled(rig) == before
     assert total(before) == rig.ledger.balance()
     assert kinds(before) == {
-        *("deposit", "open", "push", "received", "sent", "forwards", "withdrawal", "close", "sweep", "dust")
+        *("deposit", "open", "push", "received", "sent", "forwards", "withdrawal", "close", "sweep", "dust"),
+        "cpfp",
     }
     for row in before:
         if row["what"] in ("open", "close", "sweep"):
@@ -147,7 +148,7 @@ async def test_replaced_transactions_and_reorgs_count_once(rig):
     name = rig.id_of(rig.bob)
     await rig.ask("forceclose", channel_id=name)
     await rig.seen()
-    commitment_fee_sat = mempool_fee(rig)
+    commitment_fee_sat = max(rig.ledger.mempool_fees())  # its first child pays less
     for feerate_per_kw in (5_000, 10_000):
         await rig.ask("bump", channel_id=name, feerate_per_kw=feerate_per_kw)
         child = only(await reconciled(rig), "cpfp")
@@ -186,7 +187,16 @@ async def test_htlcs_that_the_chain_settles_both_ways(rig, anchors):
     rig.ledger.mine_only(spending(rig.bob.half, seen(rig.bob.half, ours.tx, ours.height)["success"]))
     await sweep_all(rig)
     rows = await reconciled(rig, each_forward=True)
-    assert kinds(rows) == {"deposit", "open", "push", "close", "forward", "sweep", "dust"}
+    assert kinds(rows) == {
+        "deposit",
+        "open",
+        "push",
+        "close",
+        "forward",
+        "sweep",
+        "dust",
+        *["cpfp"] * anchors,
+    }
     assert total(rows) == 5_800_000 + FEE_MSAT // 1_000 - total(rows, "fee_sat") - 1, "0.321 + 0.679 of dust"
 
 

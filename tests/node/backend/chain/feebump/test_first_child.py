@@ -72,3 +72,12 @@ async def test_without_a_utxo_the_commitment_waits(rig, until, count):
         await rig.mine(expiry - CLOSE_FOR_FULFILLED_BLOCKS - rig.height)
     await rig.seen()
     assert len(rig.ledger.rpc("getrawmempool")) == count
+
+
+@embedded_only
+async def test_a_cheap_first_child_rises_although_the_estimate_stays_low(rig):
+    await deposit(rig, 5_000_000)
+    expiry = await provoked_close(rig, 2_500, 1)
+    await bob_settles(rig)
+    await rig.blocks(expiry - 8 - rig.height, empty=True)
+    assert max(rig.ledger.mempool_fees()) > 100_000
