@@ -263,6 +263,7 @@ class Backend(Node):
                 await self._settle()
         for task in self._tasks:
             task.cancel()
+        self.revocation_audit.stop()
         self.wallets.stop()
         if self.bitcoinds is not None:
             self.bitcoinds.stop()

@@ -178,7 +178,7 @@ class Node:
         )
         self.circuits = CircuitMap(self.journal)
         self.revocation_pruner = RevocationLogPruner(self.journal)
-        self.revocation_audit = RevocationLogAudit(self.runtime, self.store, self.channels)
+        self.revocation_audit = RevocationLogAudit(self.runtime, self.journal, self.channels)
 
     def _build_chain(self, seed: bytes, hints: ChainNotifications | None, *, is_new_seed: bool) -> None:
         runtime, journal, channels, config = self.runtime, self.journal, self.channels, self.config

@@ -3,12 +3,11 @@
 import asyncio
 from collections import Counter
 from collections.abc import AsyncIterator
-from functools import partial
 
 from msgspec import DecodeError
 
 from node.backend.channels.channels import ChannelRecord, ChannelRegistry
-from node.backend.store.store import Store
+from node.backend.store.journal import Journal
 from node.backend.store.tables import (
     CHANNEL_OF_ID,
     FORWARDED_FROM_AFTER,
@@ -34,9 +33,9 @@ log = logs.get("channel")
 
 
 class RevocationLogAudit:
-    def __init__(self, runtime: Runtime, store: Store, channels: ChannelRegistry) -> None:
+    def __init__(self, runtime: Runtime, journal: Journal, channels: ChannelRegistry) -> None:
         self._runtime = runtime
-        self._store = store
+        self._journal = journal
         self._channels = channels
         self._round: asyncio.Task[None] | None = None
         self._due_s = 0.0
@@ -45,6 +44,10 @@ class RevocationLogAudit:
     def on_tick(self) -> None:
         if (self._round is None or self._round.done()) and self._runtime.monotonic() >= self._due_s:
             self._round = self._runtime.spawn(self._check_all(), "revocation log audit")
+
+    def stop(self) -> None:
+        if self._round is not None:
+            self._round.cancel()
 
     async def _check_all(self) -> None:
         is_complete = True
@@ -110,4 +113,4 @@ class RevocationLogAudit:
 
     async def _read(self, query: RowQuery[Row], *parameters: object) -> list[Row]:
         await asyncio.sleep(PAGE_PAUSE_S)
-        return await self._runtime.run_blocking("store", partial(query.read, self._store, *parameters))
+        return await self._journal.read(lambda reader: query.read(reader, *parameters))
