@@ -45,7 +45,10 @@ class Line:
         await node.start()
 
     async def restart(self, name, **changes):
+        node_id, others = self.id(name), [node for other, node in self.nodes.items() if other != name]
         await self.nodes[name].stop()
+        # or `connect` would take the old session for a live one
+        await self.until(lambda: not any(node.backend.switchboard.session_of(node_id) for node in others))
         await self.start(name, **changes)
 
     async def connect(self, one, two):
