@@ -587,3 +587,14 @@ def test_the_policy_bounds_what_is_accepted():
     pair.settle()
     assert pair.alice.channel.phase is ChannelLifecycle.FORGOTTEN
     assert pair.alice.channel.chain_hash == CHAIN
+
+
+def test_a_peer_that_is_ready_early_does_not_shorten_our_depth():
+    pair = Pair().open(bob=params("bob", minimum_depth=5))
+    pair.settle()
+    pair.alice.channel = replace(pair.alice.channel, minimum_depth=1)
+    pair.confirm(depth=1)
+    pair.settle()
+    assert pair.bob.channel.ready.received
+    assert not pair.bob.sent(bolt2.ChannelReady)
+    assert not pair.bob.channel.is_usable

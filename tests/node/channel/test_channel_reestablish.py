@@ -2,7 +2,7 @@
 
 import msgspec
 import pytest
-from channel_pair import ANCHORS, HEIGHT, ONION, STATIC, End, Pair, assert_agree, preimage
+from channel_pair import ANCHORS, HEIGHT, ONION, STATIC, End, Pair, assert_agree, params, preimage
 
 from node.channel import effects as fx
 from node.channel.events import (
@@ -597,3 +597,15 @@ def test_a_state_that_is_one_commitment_behind_is_not_published():
     pair.settle()
     assert pair.alice.channel.phase is ChannelLifecycle.DATA_LOSS
     assert [each.why for each in pair.alice.told(fx.PublishTx)] == ["funding"]
+
+
+def test_more_offered_htlcs_than_we_would_accept_survive_a_restart():
+    pair = Pair().ready(alice=params("alice", max_accepted_htlcs=2))
+    for seed in range(5):
+        pair.add(pair.alice, seed=seed)
+    pair.alice.do(SignCommitment())
+    pair.disconnect()
+    pair.alice.restart()
+    pair.reconnect()
+    pair.settle()
+    assert len(pair.bob.told(fx.HtlcLockedIn)) == 5

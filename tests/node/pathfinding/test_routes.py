@@ -435,3 +435,8 @@ def test_a_channel_that_was_disabled_both_ways_at_the_start_comes_back(diamond):
     topology = RoutingGraph(diamond.graph)
     topology.apply(ChannelUpdated(diamond.terms("B", "C", timestamp=3)))
     assert topology.enabled[list(topology.edges_of(diamond.scids["BC"]))].sum() == 1
+
+
+def test_the_other_direction_of_a_channel_limits_nothing(diamond):
+    diamond.terms("C", "B", timestamp=2, disabled=True, maximum_msat=1_000)
+    assert diamond.find(diamond.request("C", 4_999_999, "B"))
