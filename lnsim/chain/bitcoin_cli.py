@@ -51,6 +51,7 @@ JSON_ARGUMENTS: dict[str, tuple[int, ...]] = {
     "sendtoaddress": (4, 5, 6, 8, 10),
     "setfeeestimate": (0,),
     "setfeemarket": (0,),
+    "setlastingfees": (0,),
     "signrawtransactionwithwallet": (1,),
     "submitpackage": (0,),
     "testmempoolaccept": (0,),
