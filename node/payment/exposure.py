@@ -29,6 +29,7 @@ class Cause(Enum):
     NO_ANCHORS = "its channel has no anchors, so no fee can be added to a force close"
     NOT_RELAYED = "bitcoind does not relay its channel's zero-fee commitment"
     UNCONFIRMED = "the peer can still double-spend its channel's funding"
+    CLOSE_FEES = "the fees of its peer's recent force closes have used up the limit"
     WALLET = "the wallet cannot pay for a force close"
 
 
@@ -50,7 +51,7 @@ class CloseCosts(Struct, frozen=True, kw_only=True, gc=False):
 
     cause: Cause | None = None  # none of them can be
     output_msat: int = 0  # a smaller HTLC adds no weight to either commitment
-    dust_msat: int = 0  # a smaller HTLC is trimmed, or does not pay for its own claim
+    dust_msat: int = 0  # a smaller HTLC is trimmed, or its claim would cost most of it
     write_off_msat: int = 0  # for no more than this together, we would not close or not pay for CPFP
     write_off_per_output_msat: int = 0
     # from the wallet
@@ -190,7 +191,10 @@ def close_costs(ch: Channel, rules: ExposureRules, policy: ChannelAcceptanceLimi
     if (cause := _cause(ch, rules, policy)) is not None:
         return CloseCosts(cause=cause)
     rate_per_kw, wallet_per_kw = rules.feerate_per_kw, rules.wallet_per_kw
-    worth_sat = fee_sat(rate_per_kw, HTLC_WEIGHT) * 100 // LAST_BUDGET_PERCENT
+    if rules.expects_padding:  # with different expiries, each needs a transaction of its own
+        worth_sat = fee_sat(rate_per_kw, HTLC_TX_WEIGHT) * 100 // BUDGET_PERCENT
+    else:
+        worth_sat = fee_sat(rate_per_kw, HTLC_WEIGHT) * 100 // LAST_BUDGET_PERCENT
     dust_msat = max(trimmed_below_msat(ch), worth_sat * SAT)
     claim_sat = fee_sat(wallet_per_kw, HTLC_TX_WEIGHT)
     if ch.is_force_close_confirmed:
@@ -236,6 +240,11 @@ def _cause(ch: Channel, rules: ExposureRules, policy: ChannelAcceptanceLimits) -
 def _is_closed_by_peer(ch: Channel) -> bool:
     """Claims from its commitment pay their own fees."""
     return ch.spent is not None and ch.is_force_close_confirmed and ch.spent.kind != "local"
+
+
+def has_costly_closes(fees_msat: Sequence[int], rules: ExposureRules) -> bool:
+    """Whether one more force close like a peer's recent ones would exceed its limit. A single one may be bad luck."""
+    return len(fees_msat) > 1 and sum(fees_msat) + min(fees_msat) > rules.peer_msat
 
 
 def trimmed_below_msat(ch: Channel) -> int:

@@ -77,6 +77,7 @@ async def test_the_tower_punishes_a_breach_while_both_backends_and_the_database_
         )
         assert tower.systemd["lnnode-tower"].user == "lnnode-tower"
 
+        await api.call("setconfig", values={"exposure.enforce": False})  # its wallet is empty
         invoice = await api.call("invoice", amount_msat=1_000 * PAID_SAT)
         argv = [sys.executable, Path(__file__).with_name("cheating_peer.py"), tmp_path / "cheater", chain.url]
         argv += [

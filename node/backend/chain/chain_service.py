@@ -131,6 +131,7 @@ class ChainService:
             runtime, journal, channels, client, self.reserve, wallets, self.publisher
         )
         self.wallet = WalletHealth(journal, channels, wallets)
+        self._build_stress(paired_htlc)
         self.sweeper = Sweeper(
             runtime,
             journal,
@@ -142,6 +143,7 @@ class ChainService:
             wallets,
             self.wallet,
             paired_htlc,
+            self.htlc_limit,
         )
         self.conflicts = FundingConflictDetector(
             runtime, journal, channels, client, watcher, wallets, self.fundings, self.publisher
@@ -153,7 +155,6 @@ class ChainService:
         self._build_manual_spends()
         spending = self.reserve, self.spend_lock, self.fundings, self.publisher, self.manual
         self.funding_cpfp = FundingCpfp(channels, client, wallets, *spending, paired_htlc)
-        self._build_stress(paired_htlc)
         self.unused_addresses: dict[AddressType, str] = {}  # per type, the last one handed out as unused
         self.watches = ChannelWatches(journal, channels, watcher, self.sweeper.look)
         self._looking = False

@@ -73,6 +73,7 @@ class OfflineHolds:
             or self._by_incoming[held.htlc.key.channel_id]
             >= held.record.channel.local.max_accepted_htlcs // 2
             or is_near_expiry(held, height)
+            or not self._htlcs.limit.admits(held.htlc.key)
         ):
             return False
         self._held.setdefault(record, []).append((held, self._runtime.monotonic() + self._hold_s))

@@ -325,7 +325,7 @@ class HtlcSwitch:
                 pass
             case relay.FailDecision(_, TemporaryChannelFailure()) if self._can_wait(
                 opened, htlc.key.channel_id
-            ):
+            ) and self.limit.admits(htlc.key):
                 self._waiting[htlc.key] = (record, effect, opened)
             case relay.FailDecision(reason, failure):
                 log.debug("not_forwarded", payment_hash=htlc.payment_hash, failure=failure.name)

@@ -146,6 +146,14 @@ class ChannelExposure(Struct, frozen=True):
     weight: int  # of all that the wallet would pay for
 
 
+class FeeReservation(Struct, frozen=True):
+    """Wallet funds on which we took on HTLCs: for a channel's CPFP, or for one claim. No other job gets them."""
+
+    closes: tuple[bytes, ...]  # that may use it: channel ids, or the txids of confirmed commitments
+    sat: int
+    htlc_sat: int = 0  # of the claim; 0 for CPFP
+
+
 class PlannerInput(Struct, frozen=True, kw_only=True):
     height: int
     estimates: Mapping[int, int]  # sat/kw for each of `claim_fees.TARGETS`
@@ -153,6 +161,7 @@ class PlannerInput(Struct, frozen=True, kw_only=True):
     commitments: Sequence[CommitmentFeeRequest] = ()
     htlcs: Sequence[HtlcFeeRequest] = ()
     exposures: Sequence[ChannelExposure] = ()
+    reservations: Sequence[FeeReservation] = ()
     reserve_sat: int = 0  # the anchor reserve of the channels that are still open
     withdrawals: Sequence[ReplaceableTx] = ()  # unconfirmed; replaced as a last resort
     has_seen_block: bool = True  # since the start; until then `is_passed_over` is a guess

@@ -1,6 +1,7 @@
 """Divides the wallet's UTXOs among all pending fee bumps (docs/develop/fee-planner.md).
 
 1. What has a deadline is granted the estimate, by value per fee, as far as the wallet reaches.
+   Funds that are reserved for an HTLC go to no other job.
 2. The rest of the wallet is shared among those by value: for the rise near a deadline, or for a bump below the estimate.
 3. A job that has its grant and no UTXO replaces a lower-ranked bump or, as a last resort, a withdrawal.
 4. What has no deadline gets only UTXOs and sats that no HTLC may need.
@@ -36,6 +37,7 @@ from node.feebump.planner.model import (
     PlannerInput,
     PlannerUtxo,
 )
+from node.feebump.planner.reservations import ReservedFunds
 
 # A wallet that cannot pay the estimate for a job:
 SHARED_PERCENT = 90  # of its share is spent; the rest pays for one last replacement
@@ -147,6 +149,7 @@ class _FeeAllocator:
         jobs = (*self._timed, *self._untimed)
         self._draft = PlanDraft(planner_input, jobs, self._plan)
         self._builder = BumpBuilder(self._draft, jobs)
+        self._reserved = ReservedFunds(planner_input.reservations)
         self._kept_sat = self._kept_utxos = 0  # withheld from jobs without a deadline
 
     def run(self) -> FeePlan:
@@ -161,7 +164,7 @@ class _FeeAllocator:
         self._draft.waiting_jobs = sum(job.pending_bump is None for job in self._timed) + bool(
             self._planner_input.reserve_sat
         )
-        spare_sat = self._grant(self._wallet_sat())
+        spare_sat = self._grant(max(0, self._wallet_sat() - self._reserved.total_sat))
         exposed_sat = sum(
             fee_sat(self._next_block_per_kw, each.weight) for each in self._planner_input.exposures
         )
@@ -175,14 +178,18 @@ class _FeeAllocator:
                 share_sat = shared_sat * job.value_sat // value_sat
                 value_sat -= job.value_sat
                 own_sat = max(0, job.granted_sat - job.later_sat) if job.later_sat else job.granted_sat
-                paid_sat, inputs_sat = self._serve_timed(job, own_sat, share_sat, spare_sat)
+                more_sat = self._reserved.cpfp_sat(job)
+                paid_sat, inputs_sat = self._serve_timed(
+                    job, own_sat, share_sat + more_sat, spare_sat + more_sat
+                )
                 spare_sat = max(0, spare_sat + own_sat - paid_sat)
             elif job.granted_sat < job.need_sat and job.deadline_height - self._height <= NEAR_BLOCKS:
                 self._plan.lacking_sat += job.need_sat
             if self._untimed:
                 self._keep_for(job, inputs_sat)
         for job in self._timed:  # last, since these would confirm as they are
-            spare_sat -= self._builder.add_first_child(job, spare_sat)
+            more_sat = self._reserved.cpfp_sat(job)
+            spare_sat -= max(0, self._builder.add_first_child(job, spare_sat + more_sat) - more_sat)
 
     def _keep_for(self, job: BumpJob, inputs_sat: int) -> None:
         """Reserve what its later bumps may need, besides the inputs that it has."""
@@ -210,15 +217,16 @@ class _FeeAllocator:
         return sum(worth) or sum(each.sat for each in utxos)
 
     def _grant(self, left_sat: int) -> int:
-        """Grant each job with a deadline its fee at the estimate, in rank order. Returns the sats left."""
+        """Grant each job with a deadline its fee at the estimate, in rank order. Returns the unreserved sats left."""
         for job in self._timed:
             self._plan.needed_sat += job.need_sat
             first = job.after or job
             if first.request is not None and first.request.is_blocked:
                 continue
-            if job.least_sat <= left_sat and (job.after is None or first.granted_sat >= first.need_sat):
-                job.granted_sat = min(job.need_sat, left_sat)
-                left_sat -= job.granted_sat
+            most_sat = left_sat + self._reserved.available_sat(job)
+            if job.least_sat <= most_sat and (job.after is None or first.granted_sat >= first.need_sat):
+                job.granted_sat = min(job.need_sat, most_sat)
+                left_sat -= self._reserved.take(job, job.granted_sat)
         return left_sat
 
     def _serve_timed(self, job: BumpJob, own_sat: int, share_sat: int, spare_sat: int) -> tuple[int, int]:
@@ -244,6 +252,7 @@ class _FeeAllocator:
                 each.sat * BUDGET_PERCENT // 100, fee_sat(self._headroom_per_kw, each.weight)
             )
             self._kept_utxos += 1
+        self._kept_sat = max(self._kept_sat, self._reserved.total_sat)
         self._draft.waiting_jobs += sum(job.pending_bump is None for job in self._untimed)
         self._builder.shortage = (
             DelayReason.RESERVED

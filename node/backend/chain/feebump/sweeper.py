@@ -19,7 +19,7 @@ from node.backend.chain.feebump.manual_bump import ManualBump
 from node.backend.chain.feebump.planner_input import WalletFeeDemand
 from node.backend.chain.feebump.shared_anchors import SharedAnchorPoller
 from node.backend.chain.feebump.sweep_txs import SweepableOutput, SweepTxTracker
-from node.backend.chain.feebump.wallet_bumps import WalletFeeBumper
+from node.backend.chain.feebump.wallet_bumps import FeeAccounts, WalletFeeBumper
 from node.backend.chain.publisher import TxPublisher
 from node.backend.chain.wallet.choice import WalletSelector
 from node.backend.chain.wallet.fundings import WalletFunder
@@ -113,6 +113,7 @@ class Sweeper:
         wallets: WalletSelector,
         wallet: WalletHealth,
         paired_htlc: Callable[[HtlcKey], HtlcKey | None],
+        accounts: FeeAccounts,
     ) -> None:
         """`paired_htlc` maps a forward's outgoing HTLC to its incoming one."""
         self._runtime = runtime
@@ -128,7 +129,7 @@ class Sweeper:
         self._sweeps = SweepTxTracker(client, publisher)
         self._fee_bumper = FeeBumper(self._sweeps, wallet)
         self._bumps = WalletFeeBumper(
-            journal, client, wallets, wallet, fundings, publisher, self._sweeps, self._try_broadcast
+            journal, client, wallets, wallet, fundings, publisher, self._sweeps, self._try_broadcast, accounts
         )
         self.coins = self._bumps.coins
         self.shared_anchors = SharedAnchorPoller(runtime, client, self._sweeps, self.look)

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -43,6 +44,7 @@ from node.feebump.planner import caps
 from node.feebump.planner.model import (
     DelayReason,
     FeePlan,
+    FeeReservation,
     HtlcAtStake,
     PlannedBump,
     PlannerInput,
@@ -66,6 +68,13 @@ Tried = Callable[
 log = logs.get("push")
 
 
+class FeeAccounts(Protocol):
+    """The totals behind `exposure.enforce`."""
+
+    def reservations(self) -> Sequence[FeeReservation]: ...
+    def note_cpfp(self, channel: Channel, sat: int, *, has_htlcs: bool) -> None: ...
+
+
 class WalletFeeBumper:
     def __init__(
         self,
@@ -77,6 +86,7 @@ class WalletFeeBumper:
         publisher: TxPublisher,
         sweeps: SweepTxTracker,
         tried: Tried,
+        accounts: FeeAccounts,
     ) -> None:
         self._journal = journal
         self._client = client
@@ -86,6 +96,7 @@ class WalletFeeBumper:
         self._publisher = publisher
         self._sweeps = sweeps
         self._tried = tried
+        self._accounts = accounts
         self._evicted = FundingReadmitter(client, wallets, fundings, publisher)
         self._children: dict[Outpoint, frozenset[Outpoint]] = {}  # what each spends, by its anchor
         self._generation = health.generation
@@ -208,7 +219,9 @@ class WalletFeeBumper:
         planner_input, has_looked = await survey.planner_input(), False
         while True:
             await asyncio.sleep(0)
-            planned = plan(refusals.applied(planner_input))
+            planned = plan(
+                replace(refusals.applied(planner_input), reservations=self._accounts.reservations())
+            )
             if not has_looked and DelayReason.NO_FUNDS in planned.delay_reasons.values():
                 has_looked = True
                 unpaid = {each for each, why in planned.delay_reasons.items() if why is DelayReason.NO_FUNDS}
@@ -404,6 +417,8 @@ class WalletFeeBumper:
         self._sweeps.offered(anchor.outpoint, chosen.feerate_per_kw)  # a rejected child is no attempt
         self._sweeps.adopt(anchor.outpoint, SweepTx(txid_of(child), chosen.feerate_per_kw))
         self._sweeps.delay_reasons.pop(anchor.outpoint, None)
+        if not bump.is_self_funded:
+            self._accounts.note_cpfp(record.channel, chosen.fee_sat, has_htlcs=bool(stuck.stakes))
         log.info(
             "pushed",
             channel=record.channel.channel_id.hex(),

@@ -20,6 +20,7 @@ from node.channel.model import SAT, Channel, FulfillResolution, Htlc, UpdateStat
 from node.config.exposure import NODE_LIMIT_FACTOR, ExposureConfig
 from node.feebump.claim_fees import fee_sat
 from node.feebump.fee_inputs import P2WPKH_INPUT_WEIGHT
+from node.feebump.planner.model import FeeReservation
 from node.payment import exposure
 from node.payment.exposure import (
     WALLET_MARGIN_PERCENT,
@@ -66,6 +67,12 @@ class HtlcLimit:
         self._last_refusal: tuple[Refusal, int, int] | None = None  # with the height and the wallet then
         # No peer adds more than its own limit, so one large loss does not stop the others' payments.
         self._node_msat = 0
+        self._cpfp_sat: dict[
+            ChannelId, int
+        ] = {}  # fees of unconfirmed children, which `wallet_sat` still has
+        self._spent_sat = 0  # of those, beyond their reservations
+        self._costly_peers = set[NodeId]()
+        self._once_funded = set[HtlcKey]()  # as of the last recount
         self._peers: dict[NodeId, PeerAccount] = {}
         self._accounts: dict[ChannelId, ChannelAccount] = {}
         # by the first HTLC: the legs, whether they are funded, and the claim's fee
@@ -116,7 +123,24 @@ class HtlcLimit:
 
     def admits(self, key: HtlcKey, outgoing: ChannelId | None = None, out_msat: int = 0) -> bool:
         """Whether this received HTLC may be kept, or forwarded over that channel. If so, it is counted."""
-        return self._take(key, outgoing, out_msat, self.wallet_sat - self._reserve.promised_sat) is None
+        if self._costly_peers and self._is_with_costly_peer(key, outgoing):
+            return False
+        return (
+            self._take(
+                key, outgoing, out_msat, self.wallet_sat - self._reserve.promised_sat - self._spent_sat
+            )
+            is None
+        )
+
+    def _is_with_costly_peer(self, key: HtlcKey, outgoing: ChannelId | None) -> bool:
+        """Only new HTLCs are refused for that: those in flight are as enforceable as before."""
+        by_id = self._channels.by_id
+        htlc = by_id[key.channel_id].channel.received.get(key.htlc_id) if key.channel_id in by_id else None
+        for record in (by_id.get(each) for each in (key.channel_id, outgoing) if each):
+            if htlc and record and record.node_id in self._costly_peers and not record.channel.is_opener:
+                self.note_refusal(Refusal(Cause.CLOSE_FEES, record.node_id, htlc.amount_msat, 0))
+                return True
+        return False
 
     def preimage_refusal(self, keys: Iterable[HtlcKey]) -> str:
         """Why the preimage of these HTLCs must not be released now, with the remedy; empty if it may."""
@@ -131,7 +155,7 @@ class HtlcLimit:
             return None
         account = self._accounts.get(ch.channel_id) if ch.local_commit else None
         legs = [(account or self._new_account(ch), amount_msat, int(is_offered))]
-        free_sat = self.wallet_sat - self._reserve.promised_sat - self.needed_sat
+        free_sat = self.wallet_sat - self._reserve.promised_sat - self._spent_sat - self.needed_sat
         return exposure.decide(legs, self._node_msat, free_sat, self.rules, is_limited=True).refusal
 
     def _take(
@@ -231,6 +255,10 @@ class HtlcLimit:
 
     def recount(self) -> None:
         self.rules, height = self.current_rules(), self._height()
+        self._once_funded = {
+            key for key, (_, is_funded, _) in self._taken.items() if is_funded or key in self._once_funded
+        }
+        self._costly_peers = set()
         self._peers, self._accounts, self._taken, self._unpaired = {}, {}, {}, {}
         self._node_msat = self.needed_sat = 0
         busy = (record.channel for record in self._channels.summary.with_htlcs)
@@ -238,16 +266,28 @@ class HtlcLimit:
         for key, legs in held:
             self._count_with(key, legs, sys.maxsize)
         if self.needed_sat > self._wallet_without_margin_sat and self.rules.expects_padding:
-            # the wallet goes to the largest HTLCs, as the planner's does
             for key, legs in held:
                 self._count_with(key, legs, 0)
-            for key, legs in sorted(held, key=lambda each: -each[1][0][1]):
+            for key, legs in sorted(held, key=self._rank, reverse=True):
                 self._count_held(key, legs)
+        closing = self._channels.closing
+        self._cpfp_sat = {
+            each: sat
+            for each, sat in self._cpfp_sat.items()
+            if each in closing and self._close_name(each) == each
+        }
+        self._spent_sat = sum(map(self._unreserved_cpfp_sat, self._cpfp_sat))
         if self._config.enforce:
-            for loss in self.losses.stored(height):
-                self._count_loss(loss.node_id, loss.amount_msat)
+            self._count_stored_losses(height)
             for record in self._channels.closing.values():
                 self._count_loss(record.node_id, self.losses.of_close_msat(record, height))
+
+    def _rank(self, held: tuple[HtlcKey, Sequence[Leg]]) -> tuple[bool, bool, int]:
+        """For a short wallet: those that were promised it, then large ones that need it now, then by amount."""
+        key, amount_msat = held[0], held[1][0][1]
+        ends = (key, self._paired_htlc(key) or key)
+        is_closing = any(each.channel_id in self._channels.closing for each in ends)
+        return key in self._once_funded, is_closing and amount_msat > self.rules.peer_msat, amount_msat
 
     def _held(self, ch: Channel, height: int) -> Iterator[tuple[HtlcKey, Sequence[Leg]]]:
         """The channel's received HTLCs with their forwards, and its offered ones whose payer is refunded."""
@@ -288,7 +328,55 @@ class HtlcLimit:
             else:
                 self.release(key)
 
+    # fee bumps
+
+    def reservations(self) -> list[FeeReservation]:
+        """`needed_sat`, by what it is for."""
+        if not self._config.enforce:
+            return []
+        found = [
+            FeeReservation((channel_id,), account.usage.wallet_sat)
+            for channel_id, account in self._accounts.items()
+            if account.usage.wallet_sat and self._close_name(channel_id) == channel_id
+        ]
+        for key, (legs, _, claim_sat) in self._taken.items():
+            if claim_sat:
+                closes = tuple(
+                    self._close_name(each.channel_id) for each in (key, self._paired_htlc(key)) if each
+                )
+                found.append(FeeReservation(closes, claim_sat, legs[-1][1] // SAT))
+        return found
+
+    def _close_name(self, channel_id: ChannelId) -> bytes:
+        record = self._channels.closing.get(channel_id)
+        spent = None if record is None else record.channel.spent
+        return spent.txid if spent is not None and spent.height else channel_id
+
+    def _unreserved_cpfp_sat(self, channel_id: ChannelId) -> int:
+        account = self._accounts.get(channel_id)
+        return max(0, self._cpfp_sat.get(channel_id, 0) - (account.usage.wallet_sat if account else 0))
+
+    def note_cpfp(self, channel: Channel, sat: int, *, has_htlcs: bool) -> None:
+        if not self._config.enforce:
+            return
+        self._spent_sat -= self._unreserved_cpfp_sat(channel.channel_id)
+        self._cpfp_sat[channel.channel_id] = sat
+        self._spent_sat += self._unreserved_cpfp_sat(channel.channel_id)
+        if has_htlcs and not channel.is_opener:  # the commitment's fee was for the peer to pay
+            self.losses.add(HtlcLoss(channel.remote_node_id, sat * SAT, self._height(), channel.channel_id))
+
     # losses
+
+    def _count_stored_losses(self, height: int) -> None:
+        fees_msat: dict[NodeId, list[int]] = {}
+        for loss in self.losses.stored(height):
+            if not loss.cpfp_channel_id:
+                self._count_loss(loss.node_id, loss.amount_msat)
+            elif loss.node_id not in self.rules.trusted_peers:
+                fees_msat.setdefault(loss.node_id, []).append(loss.amount_msat)
+        self._costly_peers = {
+            peer for peer, fees in fees_msat.items() if exposure.has_costly_closes(fees, self.rules)
+        }
 
     def lost(self, node_id: NodeId, amount_msat: int) -> None:
         if amount_msat and self._config.enforce:

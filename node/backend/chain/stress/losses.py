@@ -23,6 +23,7 @@ class HtlcLoss(Struct, frozen=True):
     node_id: NodeId
     amount_msat: int
     height: int
+    cpfp_channel_id: bytes = b""  # set if it is no HTLC, but the fee of that channel's latest CPFP child
 
 
 class RecentLosses:
@@ -41,7 +42,9 @@ class RecentLosses:
         return (each for each in self._stored if height < each.height + LOSS_MEMORY_BLOCKS)
 
     def add(self, loss: HtlcLoss) -> None:
-        losses = sorted((*self.stored(loss.height), loss), key=lambda each: each.amount_msat)
+        replaced = loss.cpfp_channel_id or None
+        others = (each for each in self.stored(loss.height) if each.cpfp_channel_id != replaced)
+        losses = sorted((*others, loss), key=lambda each: each.amount_msat)
         self._stored = losses[-MAX_LOSSES:]
         self._journal.write(META.put, KEY, msgpack.encode(self._stored))
 

@@ -17,6 +17,7 @@ from node.backend.lsp.order_channels import FORCE_CLOSE_BLOCKS
 from node.backend.payments.receiving import Sale
 from node.backend.store.tables import LspPurchaseRow
 from node.channel import events as ev
+from node.config.exposure import ExposureConfig
 from node.config.stress import StressConfig
 from node.crypto.hashes import sha256
 from node.errors import Refused
@@ -219,6 +220,14 @@ async def test_no_channel_is_opened_for_a_payment_that_the_htlc_limit_will_refus
     assert (await line.sold(), await line.states()) == ([], ["waiting"])
     del stress.limit.admits
     assert await is_paid(line, invoice)
+
+
+@with_an_lsp(utxo_sat=5_000_000)
+async def test_an_lsp_with_one_utxo_enforces_its_forward_by_the_fundings_change(line):
+    limit = line.nodes["bob"].backend.chain.htlc_limit
+    limit.configure(ExposureConfig(enforce=True, max_node_sat=0))
+    await elapse(1)
+    assert await is_paid(line, await line.jit_invoice()), limit.recent_refusal
 
 
 @with_an_lsp()
