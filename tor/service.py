@@ -189,7 +189,8 @@ def remove_service(connection: ControlConnection, service: OnionServiceConfig) -
 
 def _prepare_directory(connection: ControlConnection, directory: Path) -> None:
     """Raises PermanentError. Tor refuses a directory that is not its own, but exits if it cannot create or fill one."""
-    _check_mounts(Path("/proc", connection.get_info("process/pid")), directory)
+    with suppress(TorCommandError):  # a filtered control port
+        _check_mounts(Path("/proc", connection.get_info("process/pid")), directory)
     if not directory.exists():
         _own_directory(directory)
         if os.geteuid() == 0 == directory.stat().st_uid:
