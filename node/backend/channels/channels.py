@@ -213,6 +213,7 @@ class ChannelRegistry:
         self._closed_ids = ClosedChannelIds()
         # set while there are watchtowers; it gets the channel's value before the peer's revocation
         self.on_revoked: Callable[[ChannelRecord, Channel], None] | None = None
+        self.on_peer_fault: Callable[[NodeId, str], None] | None = None  # ends the session after a backoff
         self._to_sign: dict[ChannelRecord, None] = {}
         self._notifications: deque[Callable[[], None]] = deque()
         self._is_notifying = False
@@ -510,7 +511,9 @@ class ChannelRegistry:
             case fx.ForgetChannel() | fx.ChannelFullyClosed():
                 self._retire(record)
             case fx.DisconnectPeer(reason, backs_off):
-                if not backs_off:
+                if backs_off and self.on_peer_fault is not None:
+                    self.on_peer_fault(record.node_id, reason)
+                else:
                     journal.send(partial(handler.end_session, record.node_id, reason))
             case fx.BuildFundingTx():
                 handler.fund(record, effect)

@@ -17,7 +17,6 @@ from node.backend.peers.open_rate_limiter import ONE_OPEN_AT_A_TIME, OpenRateLim
 from node.backend.peers.peer import TrackedPeer
 from node.backend.store.journal import Journal
 from node.channel import events as ev
-from node.channel.effects import DisconnectPeer
 from node.channel.failing import TRANSIENT_ERRORS, is_transient, unknown_channel_error
 from node.errors import MalformedMessage, PeerFault
 from node.peer.notice import notice
@@ -62,6 +61,7 @@ class PeerMessageDispatcher:
         self.custom_messages = CustomMessages()
         self.offers = OpenRateLimiter(runtime)
         self.link_resets = TransientErrorReconnects()
+        channels.on_peer_fault = self._reconnect_for_fault
 
     def set_handlers(self, handlers: PeerMessageHandlers) -> None:
         self._handlers = handlers
@@ -133,9 +133,7 @@ class PeerMessageDispatcher:
                 isinstance(message, bolt2.FundingSigned)
                 and self._handlers.opener.holds_funding_signed(record, message)
             ):
-                for effect in self._channels.apply(record, ev.MessageReceived(message)):
-                    if isinstance(effect, DisconnectPeer) and effect.backs_off:
-                        self._reconnect_for_fault(session, effect.reason)
+                self._channels.apply(record, ev.MessageReceived(message))
         elif not isinstance(
             message, bolt2.Shutdown | AnnouncementSignatures | bolt2.ClosingSigned | bolt2.TxAbort
         ):
@@ -146,7 +144,9 @@ class PeerMessageDispatcher:
             # bolt1.error.our_unknown
             session.post(self._journal, unknown_channel_error(channel_id, "unknown channel"))
 
-    def _reconnect_for_fault(self, session: Session, reason: str) -> None:
+    def _reconnect_for_fault(self, node_id: NodeId, reason: str) -> None:
+        if (session := self._peers.session_of(node_id)) is None:
+            return
         log.warning("peer_fault", peer=session.node_id.hex(), reason=reason)
         self.link_resets.plan(session, self._runtime.monotonic())
         self._journal.send(self.reset_links)  # after the warning

@@ -59,11 +59,10 @@ class FakeChannels:
     def find(self, node_id: bytes, channel_id: bytes):
         return self.record if (node_id, channel_id) == (ALICE, b"c" * 32) else None
 
-    def apply(self, record, event):
+    def apply(self, record, event) -> None:
         if self.fault is not None:
             raise self.fault
         self.events.append(event)
-        return ()
 
     def apply_all(self, records, event) -> None:
         self.events += [event for _ in records]
