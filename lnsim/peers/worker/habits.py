@@ -61,7 +61,7 @@ class PeerQuirks:
         """
         known = frozenset(self._backend.channels.by_id)
         self._rules.append(partial(self._unless_stalled, MESSAGES[message], connections, known))
-        hook(self._backend.waits, "_reconnect_late", lambda: None)  # or it would reconnect by itself
+        hook(self._backend.waits, "_reconnect_late", lambda _: None)  # or it would reconnect by itself
 
     async def recover_from_stall(self) -> None:
         self._rules = [each for each in self._rules if each == self._unless_pending]
