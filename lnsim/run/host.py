@@ -36,6 +36,10 @@ class ClusterFaults(Protocol):
 
     def disk_hung(self, name: str) -> AbstractContextManager[None]: ...
 
+    def is_cut_off(self, peer: str) -> bool:
+        """Whether it still has a connection to a frontend that it cannot reach. Only its own pings will end that."""
+        ...
+
     def kill_leader(self) -> None:
         """At once, and not at a kill point."""
         ...

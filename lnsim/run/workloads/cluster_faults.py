@@ -4,6 +4,7 @@ import asyncio
 import random
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, suppress
+from itertools import filterfalse
 from typing import assert_never
 
 import msgspec
@@ -133,7 +134,7 @@ class ClusterFaultRunner(RepeatingRunner[wl.ClusterFault]):
     async def _pairs(self) -> list[tuple[str, str]]:
         """Payers and payees, by the peers' own balances: the hub may not answer."""
         pairs = []
-        for name in simulated_peers(self._stage):
+        for name in filterfalse(host_of(self._stage).cluster.is_cut_off, simulated_peers(self._stage)):
             with suppress(CallFailed):
                 for end in await calls(self._context.node(name)).channels(node_id=self._stage.hub_id):
                     msat, pair = max(

@@ -62,6 +62,10 @@ class WorldClusterFaults:
         with self.partition([name], others, "drop"), service.held_down():
             yield
 
+    def is_cut_off(self, peer: str) -> bool:
+        paths = (self._network.link(peer, frontend) for frontend in self._cluster.frontends)
+        return any(end.owner.name == peer for path in paths if path.is_down for end in path.ends)
+
     def kill_leader(self) -> None:
         self._cluster.service(wl.BACKEND).keep_down(0.0)
 
