@@ -8,6 +8,7 @@ from default_nodes import SAT, public, with_channels
 from in_process_cli import lnnode
 from splice_town import CAPACITY_SAT, in_a_splice_town
 from town import elapse
+from waiting import until
 from wallets import rpc
 
 from node.backend.api.server import _check_arguments
@@ -302,6 +303,7 @@ async def test_open_takes_a_routing_policy_and_close_a_feerate(network):
         "inbound_discount_base_msat": SAT,
     }
     await lnnode(ask, daily.close, first["channel_id"], yes=True, sat_per_vbyte=37)
+    await until(lambda: rpc(network.chain.node, "getrawmempool"))
     await elapse(2)
     entries = rpc(network.chain.node, "getrawmempool", True).values()
     assert 36 <= max(float(entry["fees"]["base"]) * 1e8 / entry["vsize"] for entry in entries) <= 39
