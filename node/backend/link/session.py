@@ -80,6 +80,7 @@ class Session:
         "outgoing",
         "receive_window",
         "reestablished",
+        "reestablished_s",
         "send_window",
         "since_s",
         "state",
@@ -102,6 +103,7 @@ class Session:
         self.ledger: SessionProgressListener | None = None
         self.decided = 0
         self.reestablished: tuple[bytes, ...] = ()  # channels without an update since channel_reestablish
+        self.reestablished_s = 0.0  # when the last channel_reestablish came
         self.unknown_channel_messages = 0  # messages about channels that we do not have
         self.traffic: SessionTraffic | None = None  # as its frontend last reported it
         self.send_window = SendWindow(window_bytes)

@@ -30,6 +30,7 @@ from node.wire.ids import ChannelId, NodeId
 MAX_UNKNOWN_CHANNEL_MESSAGES = (
     100  # in one session: an honest peer may still know as many channels that we have forgotten
 )
+REESTABLISH_S = 5.0  # a shutdown so soon after channel_reestablish may be a retransmission
 RETRANSMISSION_S = 2.0  # for the rest of what a peer sends at once after channel_reestablish
 
 log = logs.get("switchboard")
@@ -155,11 +156,14 @@ class PeerMessageDispatcher:
         """LDK retransmits its shutdown before its HTLCs, and force closes if our closing_signed crosses those."""
         channel_id = record.channel.channel_id
         session.reestablished = tuple(each for each in session.reestablished if each != channel_id)
+        now_s = self._runtime.monotonic()
+        if isinstance(message, bolt2.ChannelReestablish):
+            session.reestablished_s = now_s
         if isinstance(message, bolt2.ChannelReestablish | bolt2.ChannelReady | AnnouncementSignatures):
             session.reestablished += (channel_id,)
-        elif isinstance(message, bolt2.Shutdown):
+        elif isinstance(message, bolt2.Shutdown) and now_s < session.reestablished_s + REESTABLISH_S:
             self._channels.apply(record, ev.AwaitRetransmission(is_waiting=True))
-            self._retransmitting[record] = self._runtime.monotonic() + RETRANSMISSION_S
+            self._retransmitting[record] = now_s + RETRANSMISSION_S
 
     def on_tick(self) -> None:
         self.reset_links()
