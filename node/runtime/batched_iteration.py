@@ -41,6 +41,14 @@ async def one_by_one(items: Iterable[T], a_turn: int = MAX_BATCH) -> AsyncGenera
         yield item
 
 
+async def free_in_batches(items: list[T]) -> None:
+    """Empty a list in batches: freeing 100,000 entries takes as long as a pause may."""
+    while len(items) > MAX_BATCH:
+        del items[-MAX_BATCH:]
+        await pause()
+    items.clear()
+
+
 async def sort_in_batches(items: Iterable[T], key: Callable[[T], Any]) -> list[T]:
     """As `sorted`."""
     runs = [sorted(batch, key=key) async for batch in in_batches(items, MAX_BATCH)]

@@ -1,9 +1,13 @@
 """Exempts a process's startup objects from garbage collection, whose full passes stall the event loop."""
 
 import gc
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from node.inputs.startup import YOUNG_OBJECTS
 from node.inputs.startup import collect_less as collect_less  # noqa: PLC0414 - released here
+
+POSTPONED_COLLECTIONS = 100  # of the middle generation: ten million allocations
 
 
 def freeze_gc() -> None:
@@ -15,6 +19,18 @@ def freeze_gc() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS)
+
+
+@contextmanager
+def without_full_collections() -> Iterator[None]:
+    """While a large result exists: a full collection would walk it all, and find nothing. It may be nested."""
+    young, middle, old = gc.get_threshold()
+    gc.set_threshold(young, middle, old + POSTPONED_COLLECTIONS)
+    try:
+        yield
+    finally:
+        young, middle, old = gc.get_threshold()
+        gc.set_threshold(young, middle, old - POSTPONED_COLLECTIONS)
 
 
 def thaw_gc() -> None:

@@ -17,14 +17,15 @@ from starlette.responses import Response, StreamingResponse
 from starlette.routing import Route
 
 from node.backend.api.caller import ORIGIN, UNKNOWN, origin_of
-from node.backend.api.chunked import encode_json
+from node.backend.api.chunked import encode_json, entries_of, json_response
 from node.backend.api.commands import READS, Commands
 from node.backend.api.database_guard import Outage, database_deadline
 from node.backend.api.wait_alarms import start_alarm
 from node.errors import AlreadyDone, DoesNotExist, ErrorCode, Invalid, Refused
 from node.inputs.amounts import parse_field, parse_signed_sat
 from node.runtime import logs
-from node.runtime.batched_iteration import GIVE_WAY
+from node.runtime.batched_iteration import GIVE_WAY, free_in_batches
+from node.runtime.gc_freeze import without_full_collections
 from node.runtime.http.body import read_body
 from node.runtime.release import release
 from node.schema import openapi
@@ -142,7 +143,9 @@ class ApiServer:
             GIVE_WAY.set(self.give_way if name in READS else None),
         )
         try:
-            return await self._dispatch(rights, name, body)
+            is_large = name in CALLS and CALLS[name].is_large
+            with without_full_collections() if is_large else contextlib.nullcontext():
+                return await self._dispatch(rights, name, body)
         finally:
             ORIGIN.reset(token)
             GIVE_WAY.reset(priority)
@@ -169,7 +172,10 @@ class ApiServer:
                 found = await getattr(access.commands, name)(**arguments)
                 if isinstance(found, AsyncIterator):
                     return StreamingResponse(_lines(found), media_type="application/x-ndjson")
-                return _answer(await encode_json(found), 200)
+                encoded, entries = await encode_json(found), entries_of(found)
+                del found
+                await free_in_batches(entries)
+                return json_response(encoded)
         except Refused as error:
             return error_response(str(error), error.error_code, REFUSALS.get(type(error), 400))
         except asyncio.CancelledError:  # the server stops, and cancels the calls that are waiting

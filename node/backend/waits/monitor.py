@@ -17,6 +17,8 @@ from node.waits.wait_table import MAX_BACKOFF, WaitKind, WaitLimit
 from node.waits.waiting import PendingWait
 from node.wire.ids import ChannelId, NodeId
 
+MAX_CHANNELS_ON_DEMAND = 1_000
+
 log = logs.get("waits")
 
 Key = tuple[WaitKind, bytes, int]
@@ -74,7 +76,8 @@ class WaitMonitor:
         self.overdue_counts = Counter[WaitKind]()
 
     async def on_tick(self) -> None:
-        await self.update()
+        if not self._updating.locked():  # an API call takes its time, and the tick must not wait for it
+            await self.update()
         self._reconnect_late([each async for each in one_by_one(self.current) if each.needs_reconnection])
 
     def _reconnect_late(self, waits: list[TimedWait]) -> None:
@@ -103,6 +106,11 @@ class WaitMonitor:
         ):
             return False
         return any(each.channel.phase in OPENING for each in channels.of_peer(record.node_id))
+
+    async def update_if_small(self) -> None:
+        """For the alarms, which a dashboard asks for each second. On a large node they follow the timer."""
+        if len(self._node.channels.by_id) <= MAX_CHANNELS_ON_DEMAND:
+            await self.update()
 
     async def update(self) -> None:
         """Changes nothing but the ages."""

@@ -28,7 +28,7 @@ from node.bitcoin.addresses import address_of
 from node.bitcoin.wallet_transaction import WalletTransaction
 from node.channel.model import Channel, decode
 from node.channel.onchain.claims import outputs
-from node.runtime.batched_iteration import in_batches, one_by_one, sort_in_batches
+from node.runtime.batched_iteration import free_in_batches, in_batches, one_by_one, sort_in_batches
 from node.schema.accounting import DayTotals, LedgerEntry, LedgerInfo
 from node.wire.ids import ChannelId
 
@@ -77,7 +77,11 @@ class LedgerReader(Handlers):
             if not of_channels or ledger.may_concern_channel(each):
                 ledger.add_transaction(each)
         entries = [entry async for entry in one_by_one(ledger.entries) if entry.channels or not of_channels]
-        return ledger.channels_msat, await self._date_entries(entries, ledger)
+        found = ledger.channels_msat, await self._date_entries(entries, ledger)
+        del ledger
+        await free_in_batches(entries)
+        await free_in_batches(wallet)
+        return found
 
     async def _transactions(self) -> list[WalletTransaction]:
         """The wallet's transactions; during and after a migration also those of bitcoind's, while that is loaded."""

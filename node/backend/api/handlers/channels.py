@@ -1,8 +1,8 @@
 """API handlers: listing channels and their HTLCs."""
 
-import asyncio
 from collections.abc import Callable, Iterator
 from functools import partial
+from itertools import chain
 
 from node.backend.api import arguments
 from node.backend.api.channel_details import channel_details
@@ -19,6 +19,7 @@ from node.wire.ids import ChannelId
 
 ROWS_AT_ONCE = 200
 CHANNELS_PER_TURN = 50
+DETAILS_PER_TURN = 4  # each rebuilds a commitment
 
 
 class ChannelHandlers(Handlers):
@@ -55,14 +56,9 @@ class ChannelHandlers(Handlers):
             rows = await self._read(lambda store: CHANNEL_OF_ID.read(store, wanted))
         else:
             rows = await self._closed_rows(peer) if closed and wanted is None else []
-        found = []
-        for row in rows:
-            if row.channel_id not in records and peer in (None, (record := self._of_row(row)).node_id):
-                found.append(channel_details(record, self._node))
-            await asyncio.sleep(0)
-        for record in records.values():
-            found.append(channel_details(record, self._node))
-            await asyncio.sleep(0)  # each rebuilds a commitment
+        stored = (self._of_row(row) for row in rows if row.channel_id not in records)
+        shown = chain((record for record in stored if peer in (None, record.node_id)), records.values())
+        found = await collect((channel_details(record, self._node) for record in shown), DETAILS_PER_TURN)
         if [each async for each in one_by_one(found) if each["close"] and each["close"]["kind"] == "local"]:
             # it shows our signed commitment: if a crash undid the force close, we would go on and revoke that
             await self._node.journal.stored()

@@ -153,7 +153,7 @@ class StatusHandlers(Handlers):
         with suppress(TimeoutError):  # a wallet may have been locked since the last check
             async with asyncio.timeout(WALLET_CHECK_S):
                 await self._node.chain.check_wallet()
-        await self._node.waits.update()
+        await self._node.waits.update_if_small()
         return list(alarms(self._node))
 
     async def waits(self, *, overdue: bool) -> list[WaitInfo]:

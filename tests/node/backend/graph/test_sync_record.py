@@ -119,6 +119,7 @@ def test_no_channel_is_pruned_for_updates_that_may_have_been_missed():
         network.skip(STALE_AFTER_S + HOUR_S)
         await network.node.start()
         network.node.backend.graph_service.prune(10, int(network.town.world.now()))
+        await elapse(0.1)
         assert await network.status() == (False, 1, 0)
 
     play(story, channels=1)
