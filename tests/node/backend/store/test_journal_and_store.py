@@ -39,6 +39,7 @@ class Recorder:
         self.fail = False
         self.away = 0
         self.leading = [True]
+        self.is_lease_in_doubt = False
 
     def commit(self, statements) -> None:
         if self.fail:
