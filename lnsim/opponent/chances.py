@@ -39,7 +39,7 @@ class MissReason(Enum):
     WITHIN_LIMIT = "Exposure within the limits"
     NO_ANCHORS = "the channel has no anchors"
     POOR_WALLET = "the wallet could not pay the fees of that time"
-    TOO_SMALL = "its claim already cost more than its value"
+    TOO_SMALL = "it was not worth its claim at the fees of that time"
 
 
 # No excuses: the node knew these when it forwarded the HTLC.

@@ -136,6 +136,14 @@ class EconomicCheck:
             if any(_htlc_of(self._final_commitment(peer), f) for f in self._forwards)
         ]
 
+    def has_unclaimed_forwards(self) -> bool:
+        """Whether the outputs that are too small to wait for are together above a peer's limit."""
+        htlcs = (
+            _htlc_of(self._final_commitment(f.target), f) for f in self._forwards if f.sat < MIN_SWEPT_SAT
+        )
+        left = (htlc.spendable for htlc in htlcs if htlc)
+        return sum(each.sat for each in left if each.outpoint not in self._chain.spenders) > MAX_PEER_LOSS_SAT
+
     def unswept(self) -> list[Outpoint]:
         """The outputs of closes that are the node's, or still anybody's."""
         chain, outpoints = self._chain, list[Outpoint]()
@@ -362,14 +370,15 @@ class EconomicCheck:
     ) -> MissReason | None:
         """High fees excuse a block only as far as they came after the node had taken the HTLC."""
         estimate, blocks = forward.estimate_sat_per_vbyte, self._chain.blocks
-        if reason is MissReason.FEE_SPIKE and forward.sat < CLAIM_VBYTES * estimate:
+        first, block = (next(b for b in blocks if b.height == h) for h in (forward.taken_height + 1, height))
+        has_risen = block.sat_per_vbyte > MARGIN * estimate
+        if reason is MissReason.FEE_SPIKE and (forward.sat < CLAIM_VBYTES * estimate or not has_risen):
             return MissReason.TOO_SMALL
         if reason not in {MissReason.POOR_WALLET, MissReason.WALLET_OUTBID}:
             return reason
-        first, block = (next(b for b in blocks if b.height == h) for h in (forward.taken_height + 1, height))
         if self._in(first).wallet_sat < HTLC_TX_VBYTES * estimate:
             return MissReason.POOR_WALLET
-        return MissReason.WALLET_OUTBID if block.sat_per_vbyte > MARGIN * estimate else reason
+        return MissReason.WALLET_OUTBID if has_risen else reason
 
     def _known_height(self, forward: ForwardInFlight) -> int:
         """The tip when the node could first know the preimage."""

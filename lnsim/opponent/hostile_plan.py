@@ -38,6 +38,7 @@ WITH_CHANNEL: dict[StepKind, int] = {"htlc": 4, "fee": 1, "splice": 3, "close": 
 ENDINGS: dict[Ending, int] = {"error": 4, "disconnect": 3, "silence": 1, "tx_abort": 1}
 BULK = 20
 PADDING_SAT = 400
+SLOTS = 30  # for a peer's HTLCs, by default
 
 
 def draw_hostile_plan(seed: int, wallet: str | None = None) -> RunPlan:
@@ -49,6 +50,7 @@ def draw_hostile_plan(seed: int, wallet: str | None = None) -> RunPlan:
         ("provocation", _with_provoked_close),
         ("outage", _with_outage),
         ("steps", _with_hostile_steps),
+        ("attrition", _with_attrition),
         ("release", _with_release),
     ):
         plan = add(random.Random(f"opponent {seed} {name}"), plan)
@@ -131,6 +133,84 @@ def _with_provoked_close(draw: random.Random, plan: RunPlan) -> RunPlan:
     if draw.random() < 0.4:  # a first child may take a UTXO that is too small for its later fees
         plan = replace(plan, utxos_sat=(*plan.utxos_sat, *[25_000] * 5))
     return replace(plan, hostile_steps=(step,), moves=tuple(moves))
+
+
+def _with_attrition(draw: random.Random, plan: RunPlan) -> RunPlan:
+    """At steady fees and with no pin, which leaves the node no excuse."""
+    if draw.random() >= 0.06:
+        return plan
+    payer, payee = (
+        replace(
+            each,
+            kind="anchors",
+            is_opened_by_node=False,
+            feerate_per_kw=253,
+            splice_feerate_per_kw=0,
+            is_zero_conf=False,
+        )
+        for each in plan.channels[:2]
+    )
+    steady = replace(
+        plan,
+        utxos_sat=(50_000_000,),
+        channels=(replace(payer, dust_limit_sat=354), replace(payee, silence="none")),
+        forwards=(ForwardPlan(source=PAYER, target=PAYEE, sat=900_000, expiry_block=8, outcome="held"),),
+        feerates=((0, draw.choice((8, 10, 12))),),
+        mempool_share=0.0,
+        slow_share=1.0,
+        estimate_share=1.0,
+        actions=(),
+        moves=(),
+        hostile_steps=(),
+        zero_conf_senders=(),
+        is_restarted_early=False,
+        last_block=plan.cltv_delta + 12,
+    )
+    return draw.choice((_with_stalling_payee, _with_other_closes, _with_marginal_htlcs))(draw, steady)
+
+
+def _with_stalling_payee(draw: random.Random, plan: RunPlan) -> RunPlan:
+    """It revokes nothing, so a second HTLC stays unsigned. It goes on once the payer may have its refund."""
+    payer, payee = (replace(each, silence="none") for each in plan.channels)
+    first = replace(plan.forwards[0], sat=1_200, expiry_block=FILLER_EXPIRY_BLOCK)
+    block = plan.last_block - draw.randint(3, 9)
+    resume = Move(kind="resume", channel=PAYEE, first_block=block, last_block=plan.last_block)
+    moves = [resume, replace(resume, kind="fulfill", first_block=block + 1)]
+    moves += [replace(resume, kind="publish", first_block=0, last_block=0)] * draw.randrange(2)
+    channels = payer, replace(payee, is_stalling=True)
+    return replace(plan, channels=channels, forwards=(first, *plan.forwards), moves=tuple(moves))
+
+
+def _with_other_closes(draw: random.Random, plan: RunPlan) -> RunPlan:
+    """Other node ids fill their commitments and fail their channels, which drains a small wallet."""
+    others, (large,) = range(2, 2 + draw.randint(2, 4)), plan.forwards
+    late = replace(large, expiry_block=FILLER_EXPIRY_BLOCK, sat=draw.choice((49_000, 49_000, 200_000)))
+    forwards = [replace(large, outcome="fulfilled")]
+    forwards += [replace(late, source=index, target=index + len(others)) for index in others]
+    for index in (PAYER, *others):
+        forwards += [replace(late, source=index, target=index, sat=PADDING_SAT, outcome="padding")] * (
+            SLOTS - 1
+        )
+    confirm = Move(kind="confirm", channel=PAYER, first_block=plan.last_block - 4, last_block=plan.last_block)
+    return replace(
+        plan,
+        utxos_sat=(plan.feerates[0][1] * draw.randint(5_000, 7_000),),
+        channels=(*plan.channels, *(channel for channel in plan.channels for _ in others)),
+        forwards=tuple(forwards),
+        moves=(confirm, replace(confirm, kind="claim", bid_share=0.5)),
+        hostile_steps=tuple(HostileStep(stage="fight", index=3 * n, sender=n, kind="error") for n in others),
+    )
+
+
+def _with_marginal_htlcs(draw: random.Random, plan: RunPlan) -> RunPlan:
+    """Each is worth about its claim. Their expiries differ, so their timeouts cannot share a transaction."""
+    forward = replace(plan.forwards[0], sat=plan.feerates[0][1] * draw.randint(190, 300))
+    forwards = tuple(replace(forward, source=2 * (n % 2), expiry_block=8 + n) for n in range(SLOTS))
+    payer, payee = replace(plan.channels[PAYER], silence="none"), plan.channels[PAYEE]
+    plan = replace(plan, channels=(payer, replace(payee, is_opened_by_node=True), payer))
+    last_block = plan.last_block + SLOTS
+    claim = Move(kind="claim_all", channel=PAYEE, first_block=last_block - 2, last_block=last_block)
+    return replace(plan, forwards=forwards, moves=(claim,), last_block=last_block)
 
 
 def _with_outage(draw: random.Random, plan: RunPlan) -> RunPlan:

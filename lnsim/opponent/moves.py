@@ -85,6 +85,8 @@ class Opponent:
             case "reveal":
                 peer.reveal(self._preimages)
             case "resume":
+                if peer.is_stalling and (peer.has_node_failed or confirmed_commitment(self._chain, peer)):
+                    peer.link.disconnect()  # a revocation after the close would count as a breach
                 peer.resume()
             case _:
                 assert_never(move.kind)

@@ -57,6 +57,7 @@ class OpponentPeer:
         self._channel: Channel | None = None
         self._ids: set[ChannelId] = set()  # the temporary one too
         self._contribution = Contribution()
+        self._delayed: list[Message] | None = None  # while it stalls
         self._height = height
         self._is_signing_held = False
         link.listeners.append(self)
@@ -87,8 +88,18 @@ class OpponentPeer:
         if self.plan.silence == "offline":
             self.link.disconnect()
 
+    @property
+    def is_stalling(self) -> bool:
+        return self._delayed is not None
+
+    def stall(self) -> None:
+        self._delayed = []
+
     def resume(self) -> None:
-        """It sends what it has withheld when it next connects."""
+        """It sends what it has delayed, and what it has withheld when it next connects."""
+        delayed, self._delayed = self._delayed or [], None
+        for message in delayed:
+            self._send(message)
         if self.is_silent:
             self.link.disconnect()
             self.is_silent = False
@@ -204,6 +215,7 @@ class OpponentPeer:
                 pass
 
     def disconnected(self) -> None:
+        self._delayed = None
         if self._channel is not None:
             self.do(ev.PeerDisconnected())
 
@@ -247,6 +259,9 @@ class OpponentPeer:
             self.do(ev.SignCommitment())
 
     def _send(self, message: Message) -> None:
+        if self._delayed is not None:
+            self._delayed.append(message)
+            return
         if (sent := self.tamper(message)) is not None:
             self.link.send(sent)
         if isinstance(message, bolt2.RevokeAndAck) and sent == message:

@@ -55,6 +55,7 @@ class ChannelPlan(Struct, frozen=True, kw_only=True):
     silence: Literal["none", "offline", "mute"]  # once the HTLCs are locked in; a mute peer still reads
     splice_feerate_per_kw: int = 0  # of a splice-out by the opponent; 0: none
     is_zero_conf: bool = False
+    is_stalling: bool = False  # from the first HTLC until `resume` its messages wait, on the same connection
     is_closed_early: bool = False  # by agreement, before the first HTLC
 
 
@@ -67,7 +68,7 @@ class ForwardPlan(Struct, frozen=True, kw_only=True):
     expiry_block: int  # of the outgoing HTLC
     # settled: on both channels, which leaves revoked commitments; fulfilled: once the source is silent
     # filler: settled together with the other fillers; unrevoked: likewise, but the target does not revoke
-    # padding: never settled
+    # padding: never settled; if its target is its source, that signs it and answers no more
     outcome: Literal["settled", "fulfilled", "held", "filler", "unrevoked", "padding"]
 
 

@@ -1,6 +1,7 @@
 """Runs one plan: the node's real processes on virtual time, the opponent's turns, and a block after each round."""
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing
 from functools import partial
@@ -308,6 +309,8 @@ class _Run:
             self._set_market(self._plan.feerates[0][1])
             await self._mine()
             await self._take_turns(moves)
+        for peer in (peer for peer in self._peers if peer.plan.is_stalling):
+            peer.stall()
         fulfilled, unrevoked = await self._forward_all()
         await self._confirm_fundings()
         for peer in self._peers:
@@ -358,13 +361,18 @@ class _Run:
             else:
                 self._forwards.append(forward)
                 fulfilled += [forward] * (planned.outcome == "fulfilled")
-        padding = [plan for plan in forwards if plan.outcome == "padding"]
-        for first in range(0, len(padding), PADDING_AT_ONCE):
-            with self._peers[padding[0].source].one_signature():
-                for planned in padding[first : first + PADDING_AT_ONCE]:
-                    self._offer(planned, self._runtime.entropy(32))
-            await self._settle()
+        for planned, count in Counter(plan for plan in forwards if plan.outcome == "padding").items():
+            await self._pad(planned, count)
         return fulfilled, unrevoked
+
+    async def _pad(self, planned: ForwardPlan, count: int) -> None:
+        source = self._peers[planned.source]
+        for left in range(count, 0, -PADDING_AT_ONCE):
+            with source.one_signature():
+                for _ in range(min(left, PADDING_AT_ONCE)):
+                    self._offer(planned, self._runtime.entropy(32))
+            source.is_silent |= planned.target == planned.source
+            await self._settle()
 
     def _offer(self, planned: ForwardPlan, payment_hash: bytes) -> None:
         hop = HopPayload(
@@ -405,7 +413,8 @@ class _Run:
 
         def is_quiet() -> bool:
             return all(
-                peer.is_silent or peer.has_node_failed or peer.channel.is_quiet for peer in self._peers
+                peer.is_silent or peer.is_stalling or peer.has_node_failed or peer.channel.is_quiet
+                for peer in self._peers
             )
 
         await asyncio.sleep(NOTICE_S)
@@ -527,7 +536,7 @@ class _Run:
 
     def _is_at_rest(self, check: EconomicCheck) -> bool:
         is_busy = self._chain.mempool.entries or self._outage_end_height
-        return not (is_busy or check.open_with_htlcs() or check.unswept())
+        return not (is_busy or check.open_with_htlcs() or check.unswept() or check.has_unclaimed_forwards())
 
     async def _take_turns(self, moves: list[Move]) -> tuple[PoolEntry, ...]:
         """The opponent and the node move in turns. Returns the mempool after the node's last turn."""

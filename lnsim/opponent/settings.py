@@ -1,5 +1,6 @@
 """The node's settings in a run, and the application that intercepts its HTLCs."""
 
+from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -23,7 +24,8 @@ def backend_config(
 ) -> BackendConfig:
     # the node prices a close with all of a peer's slots in use, so with many it would decline most forwards
     default_slots = ChannelConfig().max_accepted_htlcs
-    has_default_slots = plan.is_new_node and len(plan.forwards) < default_slots
+    most = max(Counter(forward.source for forward in plan.forwards).values(), default=0)
+    has_default_slots = plan.is_new_node and most <= default_slots
     return BackendConfig(
         data_dir=str(directory / HUB),
         lease_s=2.0,

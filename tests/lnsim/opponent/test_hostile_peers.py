@@ -120,6 +120,7 @@ def test_hostile_exchanges_get_deep_into_the_optional_parts(step, changes, reach
         pytest.param(64, id="a channel without anchors"),
         pytest.param(203, id="a commitment without a child"),
         pytest.param(31, id="small HTLCs raise the write-off"),
+        pytest.param(51, id="an HTLC is signed after its refund"),
     ],
 )
 def test_a_seed_that_release_0_5_0_fails_is_clean(seed):
