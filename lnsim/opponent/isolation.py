@@ -25,6 +25,7 @@ OF_TRANSACTIONS = frozenset(
 APPEND_ONLY = frozenset({"forwarded", "invoices", "labels", "gone_htlcs", "tower_channels"})
 # Prefixes of the keys in `meta` that are counters or the wallet's. The others are modes of the whole node.
 BOOKKEEPING = (
+    "htlc_losses",  # by peer; their sum counts against the exposure limit of the node
     *("commits", "standby:", "backup_sequence", "observation_", "graph_synced_until", "trail", "splice "),
     *("wallet_state", "wallet_address", "fee_bump_inputs", "fundings", "funding_ancestors"),
 )
