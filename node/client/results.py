@@ -92,7 +92,7 @@ class Info(Struct, frozen=True):
     peers: int
     channels: int
     bitcoinds: list[dict[str, Any]] = []
-    channels_usable: int | None = None
+    channels_usable: int = 0
     channels_by_phase: dict[str, int] = {}
 
 
