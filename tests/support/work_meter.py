@@ -2,6 +2,7 @@
 
 import asyncio
 import dis
+import gc
 import sys
 from collections import Counter
 from pathlib import Path
@@ -27,12 +28,15 @@ class WorkMeter:
         self._turn, self._of_frames, self._is_in_thread = 0, Counter(), False
 
     def __enter__(self):
-        self._tracer = sys.gettrace()
+        self._tracer, self._collects = sys.gettrace(), gc.isenabled()
+        gc.disable()  # finalizers of other tests' garbage would count for whichever function runs
         sys.settrace(self._on_call)
         return self
 
     def __exit__(self, *_):
         sys.settrace(self._tracer)
+        if self._collects:
+            gc.enable()
         self._end_turn()
 
     def _end_turn(self):
