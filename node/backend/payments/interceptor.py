@@ -219,7 +219,14 @@ class HtlcInterceptor:
                 raise Invalid(f"preimage: does not match the HTLC's payment hash {payment_hash.hex()}")
             await self._journal.stored()
             known = await self._receiving.find(payment_hash)
-            if not is_owed and (reason := self._htlcs.limit.preimage_refusal([self._get(key).htlc.key])):
+            # the preimage is released once, for all parts
+            parts = [
+                each
+                for each, held in self._held.items()
+                if held.is_open and held.htlc.payment_hash == payment_hash
+            ]
+            is_released = is_owed or (known is not None and known.received_s > 0)
+            if not is_released and (reason := self._htlcs.limit.preimage_refusal(parts)):
                 raise Refused(
                     f"the forward stays held, because {reason}", error_code=ErrorCode.NOT_ENFORCEABLE
                 )
