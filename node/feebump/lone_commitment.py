@@ -7,15 +7,23 @@ first can still be replaced.
 from msgspec.structs import replace
 
 from node.channel.deadlines import CLOSE_FOR_FULFILLED_BLOCKS, MIN_DELTA_BLOCKS, REORGANISATION_BLOCKS
+from node.channel.model import Channel
 from node.channel.parameters import MIN_FEERATE_PER_KW
 from node.feebump.planner.model import CommitmentFeeRequest, HtlcAtStake
 
 
-def waits_for_child(commitment: CommitmentFeeRequest, next_block_per_kw: int, height: int) -> bool:
-    """Whether to keep it back while the wallet cannot pay a child: until an HTLC worth claiming is due."""
-    if commitment.feerate_per_kw >= next_block_per_kw or not commitment.needs_child(next_block_per_kw):
+def waits_for_child(channel: Channel, commitment: CommitmentFeeRequest, next_block_per_kw: int) -> bool:
+    """Whether it waits for a child with confirmed inputs: until an HTLC worth claiming is due.
+
+    The mempool would take the commitment, and then refuse a child whose other parent is pinned.
+    """
+    if (
+        channel.spent is not None
+        or channel.is_close_requested
+        or not commitment.needs_child(next_block_per_kw)
+    ):
         return False
-    due = tuple(stake for stake in commitment.stakes if height >= _close_height(stake))
+    due = tuple(stake for stake in commitment.stakes if channel.height >= _close_height(stake))
     return not replace(commitment, stakes=due).needs_child(MIN_FEERATE_PER_KW)
 
 

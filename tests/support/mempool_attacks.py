@@ -53,7 +53,9 @@ def pin_by_size(rig, coin):
 def fill_cluster(rig, coin):
     """As `pin_by_size`, up to the last virtual byte."""
     dust = TxOut(330, ANYONES)
-    coin = send(rig.ledger, spend(coin, first=[dust] * PAYOUT_OUTPUTS, fee=100_000))[PAYOUT_OUTPUTS]
+    used_vbytes = sum(entry["vsize"] for entry in rig.ledger.rpc("getrawmempool", True).values())
+    count = min(PAYOUT_OUTPUTS, (100_600 - used_vbytes) // 43)
+    coin = send(rig.ledger, spend(coin, first=[dust] * count, fee=101_000))[count]
     for vbytes in range(700, 0, -1):
         count, rest = divmod(vbytes, 43)
         with suppress(ChainError):

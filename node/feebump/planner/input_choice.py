@@ -29,6 +29,7 @@ from node.feebump.planner.jobs import BumpJob, target_feerate_per_kw
 from node.feebump.planner.model import WALLET_WEIGHT, ReplaceableTx
 from node.feebump.planner.pool import ancestry
 
+ROOM_FACTOR = 2  # times the estimate, which a first child's size should allow for
 SLOW_CAP_PERCENT = 75  # of the cap, for raising a fee bump with heavy unconfirmed ancestors
 
 
@@ -69,12 +70,35 @@ class InputChooser:
             requirement = replace(requirement, feerate_per_kw=flatter_per_kw, max_fee_sat=budget_sat)
             selection = select(requirement, selection.inputs, ())
         if selection is None or not replaced:
-            return selection
+            return selection and self._with_room(job, requirement, selection)
         is_pressed = job.deadline_height is not None or job.requested_per_kw or job.pending_bump is None
         is_overpaid = not is_pressed and selection.feerate_per_kw > target_per_kw + INCREMENT_PER_KW
         if selection.weight != job.weight:
             least_sat = replacement_sat(requirement, selection.weight)
         return None if is_overpaid or selection.fee_sat < least_sat else selection
+
+    def _with_room(
+        self, job: BumpJob, requirement: FeeRequirement, selection: FeeInputSelection
+    ) -> FeeInputSelection:
+        """From many small UTXOs, a first child takes enough for a later bump: once pinned, it cannot grow."""
+        commitment, draft = job.commitment, self._draft
+        if commitment is None or job.is_release or not commitment.needs_child(self._highest_per_kw):
+            return selection
+        later = replace(
+            requirement,
+            feerate_per_kw=ROOM_FACTOR * self._highest_per_kw,
+            paid_sat=commitment.fee_sat + commitment.anchor_sat,
+            max_fee_sat=job.max_fee_sat,
+        )
+        largest = draft.pool.largest()
+        if not largest or suffices(later, spending(later, (largest[-1],))):
+            return selection
+        wide = select(later, (), largest)
+        spare_count = draft.pool.count // (2 * (1 + draft.waiting_jobs))
+        if wide is None or not len(selection.inputs) < len(wide.inputs) <= spare_count:
+            return selection
+        found = spending(requirement, wide.inputs)
+        return found if found and found.feerate_per_kw >= requirement.feerate_per_kw else selection
 
     def requirement(
         self, job: BumpJob, feerate_per_kw: int, max_fee_sat: int, replaced: Sequence[ReplaceableTx]

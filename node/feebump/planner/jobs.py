@@ -177,7 +177,7 @@ def of_commitment(commitment: CommitmentFeeRequest, planner_input: PlannerInput)
         is_last=deadline is not None and deadline - planner_input.height <= CONFIRMATION_BLOCKS,
         is_truc=commitment.is_truc,
         rival_child=rival_child,
-        needs_confirmed=commitment.is_truc or rival_child is not None,
+        needs_confirmed=commitment.is_truc or commitment.is_withheld or rival_child is not None,
     )
     yield child
     if others:

@@ -92,6 +92,7 @@ class CommitmentFeeRequest(FeeRequest, frozen=True, kw_only=True):
     funding: CandidateUtxo | None = None  # while the mempool has it: a miner has to take it too
     anchor_sat: int = ANCHOR_SAT
     is_in_mempool: bool = False  # only looked up for a shared anchor, or where there is a conflict
+    is_withheld: bool = False  # no mempool has it, and it waits for a child with confirmed inputs
     own_output: CandidateUtxo | None = None  # our balance in it, where the child may spend that
 
     @property

@@ -141,7 +141,7 @@ async def test_where_only_our_balance_waits_little_is_paid_for_haste(road, dear)
 
 
 async def test_a_commitment_that_pays_enough_is_pushed_by_nobody(road):
-    await road.forward(SECRET)
+    """With an HTLC it would get a child, against pinning."""
     await close(road.bench, road.bob)
     ours = published(road.channel(road.bob), road.bench.record(road.bob).keys)
     assert txid_of(ours) in road.bench.chain.chain.mempool

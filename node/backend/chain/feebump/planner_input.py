@@ -19,7 +19,9 @@ from node.channel.deadlines import CONFIRMATION_BLOCKS
 from node.channel.onchain.claims import ClaimableOutput
 from node.channel.opening import output_script
 from node.errors import Refused
+from node.feebump.claim_fees import TARGETS
 from node.feebump.fee_inputs import CandidateUtxo
+from node.feebump.lone_commitment import waits_for_child
 from node.feebump.planner.model import (
     ChannelExposure,
     CommitmentFeeRequest,
@@ -241,7 +243,9 @@ class PlannerInputBuilder:
             rival_per_kw = pending.feerate_per_kw if pending and not pending.is_doubted else 0
             if (tried_per_kw := max(found.feerate_per_kw, rival_per_kw)) > self._sweeps.last(anchor, 0)[0]:
                 self._sweeps.offered(anchor, tried_per_kw)
-        return self._with_history(replace(found, pending=pending), stuck.record)
+        next_block_per_kw = self._demand.estimates[TARGETS[0]]
+        is_withheld = pending is None and waits_for_child(stuck.record.channel, found, next_block_per_kw)
+        return self._with_history(replace(found, pending=pending, is_withheld=is_withheld), stuck.record)
 
     def _child_of(self, commitment_txid: bytes) -> bytes | None:
         return next((child for anchor, child in self._children.items() if anchor[0] == commitment_txid), None)

@@ -171,12 +171,14 @@ class Sweeper:
         try:
             if self._pinnable(channel_id) is not None and self._is_running and self._rounds is not None:
                 await asyncio.wait({self._rounds}, timeout=CHILD_WAIT_S)
-            commitment = self._pinnable(channel_id)
-            if commitment is None or self._channels.closing[channel_id].channel.is_close_requested:
+            if (commitment := self._pinnable(channel_id)) is None:
                 return True
             next_block_per_kw = self._estimates.get(TARGETS[0], commitment.feerate_per_kw + 1)
-            height = self._channels.closing[channel_id].channel.height
-            return not waits_for_child(commitment, next_block_per_kw, height)
+            if commitment.feerate_per_kw >= next_block_per_kw and not self._bumps.has_unconfirmed_utxos:
+                return True  # no child is in sight, and the next block should take it
+            return not waits_for_child(
+                self._channels.closing[channel_id].channel, commitment, next_block_per_kw
+            )
         except Exception:  # a bug here must not keep a commitment back
             log.exception("internal_error", channel=channel_id.hex())
             return True

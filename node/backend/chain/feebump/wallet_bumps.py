@@ -103,6 +103,7 @@ class WalletFeeBumper:
         self._short: dict[Outpoint, HtlcAtStake] = {}  # what the wallet cannot pay for, near its deadline
         self.coins = FeeUtxoSource(client, wallets)
         self.lacking_sat = 0  # the fees of this round's transactions that the wallet could not pay in full
+        self.has_unconfirmed_utxos = False  # at the last plan
         self.is_htlc_short = False  # not all of that is for closes without HTLCs
         self.is_incomplete = False  # a later try may do more, even before the next block
 
@@ -217,6 +218,7 @@ class WalletFeeBumper:
         await survey.look_for_contributions(self._fundings.replaceable_contributions())
         self._children = dict(survey.spends)
         planner_input, has_looked = await survey.planner_input(), False
+        self.has_unconfirmed_utxos = any(coin.ancestors for coin in planner_input.coins)
         while True:
             await asyncio.sleep(0)
             planned = plan(
