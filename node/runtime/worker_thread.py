@@ -59,3 +59,8 @@ def _end(jobs: SimpleQueue[Job | None], thread: threading.Thread) -> None:
     jobs.put(None)
     if thread is not threading.current_thread():
         thread.join(END_TIMEOUT_S)
+
+
+def thread_lock() -> threading.Lock:
+    """For what a worker uses and the event loop closes."""
+    return threading.Lock()

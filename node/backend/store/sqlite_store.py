@@ -4,7 +4,6 @@ import contextlib
 import errno
 import os
 import sqlite3
-import threading
 from pathlib import Path
 from weakref import WeakValueDictionary
 
@@ -24,6 +23,7 @@ from node.backend.store.tables import META, Parameters, RowReader
 from node.errors import FatalError, Refused
 from node.runtime import portable
 from node.runtime.diagnosis.disk import DISK_FAULTS, disk_alarms, read_disks
+from node.runtime.worker_thread import thread_lock
 
 DATABASE = "lnnode.sqlite"  # in the data_dir
 LOCK_TIMEOUT_S = 1.0  # a stopping backend releases it sooner; a running one never does
@@ -171,7 +171,7 @@ class _SqliteReader:
         self._path = path
         self._db: sqlite3.Connection | None = None
         self._is_closed = False
-        self._lock = threading.Lock()
+        self._lock = thread_lock()
 
     def rows(self, sql: str, parameters: Parameters = ()) -> list[tuple[object, ...]]:
         with self._lock:
