@@ -36,6 +36,7 @@ from node.channel.model import (
     NEVER_SPLICED,
     OPENING,
     SAT,
+    UPDATING,
     Channel,
     FailResolution,
     FulfillResolution,
@@ -58,6 +59,7 @@ from node.channel.reestablish import (
 from node.channel.signing import receive_commitment_signed, receive_revoke_and_ack, sign
 from node.channel.splicing import dispatch as splicing
 from node.channel.splicing import negotiation, on_chain, quiescence, signatures
+from node.channel.unpunishable import check_next_commitment
 from node.crypto.derivation import ChannelKeys
 from node.errors import PeerFault, Refused
 from node.wire import bolt1, bolt2, bolt7
@@ -151,9 +153,9 @@ def _step(
 ) -> tuple[Channel, Effects]:
     match event:
         case events.MessageReceived(message):
-            return _on_message(ch, message, keys, policy)
+            return _receive(ch, message, keys, policy)
         case events.SignCommitment():
-            return _take_follow_up_steps(sign(ch, keys), keys, policy)
+            return _sign(ch, keys, policy)
         case events.Add():
             return normal.add(ch, event, policy)
         case events.Fulfill(htlc_id, preimage, is_short_keysend, attribution, payload):
@@ -216,6 +218,24 @@ def _step(
             return _take_follow_up_steps(_chain(ch, event, keys, policy), keys, policy)
         case _:
             return _take_follow_up_steps(_splice(ch, event, keys, policy), keys, policy)
+
+
+def _receive(
+    ch: Channel, message: Message, keys: ChannelKeys, policy: ChannelAcceptanceLimits
+) -> tuple[Channel, Effects]:
+    after, effects = _on_message(ch, message, keys, policy)
+    if after.local_commit is not ch.local_commit and after.phase in UPDATING:
+        check_next_commitment(after, policy)  # while a reconnection still undoes its updates
+    return after, effects
+
+
+def _sign(ch: Channel, keys: ChannelKeys, policy: ChannelAcceptanceLimits) -> tuple[Channel, Effects]:
+    try:
+        if ch.wants_to_sign:
+            check_next_commitment(ch, policy)
+    except PeerFault as fault:  # a reconnection drops our unsigned HTLCs
+        return reject(ch, keys, fault)
+    return _take_follow_up_steps(sign(ch, keys), keys, policy)
 
 
 def _splice(
