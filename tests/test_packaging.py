@@ -37,7 +37,7 @@ def test_the_images_wheel_has_every_command_and_template(tmp_path):
 
 def test_the_image_installs_the_extras_of_its_commands():
     (extras,) = re.findall(r"^ARG EXTRAS=(.*)$", CONTAINERFILE, re.MULTILINE)
-    assert set(extras.split(",")) == set(PROJECT["optional-dependencies"]) - {"test", "ray"}
+    assert set(extras.split(",")) == set(PROJECT["optional-dependencies"]) - {"docs", "test", "ray"}
 
 
 @pytest.mark.parametrize(
