@@ -128,6 +128,8 @@ def connected(
         ch, effects = disconnected(ch)
     else:
         effects = ()
+    if ch.phase is ChannelLifecycle.FORGOTTEN:  # an open does not outlive its connection
+        return ch, effects
     if ch.phase is ChannelLifecycle.CLOSING and ch.spent is not None and ch.spent.height:
         return ch, effects  # nothing is left to agree on, and Core Lightning would hang up as above
     # bolt2.channel_reestablish.go_on, bolt2.channel_reestablish.our_turn
