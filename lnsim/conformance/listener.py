@@ -28,6 +28,7 @@ from node.wire.features import Feature, Features
 #
 # They are matched by payment hash. A node's own payment has no incoming HTLC, and is not checked.
 
+PAYMENT_HASH_OF_ADD = slice(50, 82)  # also of one that does not decode
 MAX_HASHES = 100_000  # remembered; a run makes thousands
 
 
@@ -61,6 +62,10 @@ class ForwardChecker:
         if len(self._came) > MAX_HASHES:
             del self._came[next(iter(self._came))]
         _join(self._came, dialogue, htlc)
+
+    def forget(self, payment_hash: bytes) -> None:
+        """An HTLC that is not tracked has this hash, so its forwards cannot be paired."""
+        self._came.pop(payment_hash, None)
 
     def goes(self, dialogue: ChannelChecker, htlc: TrackedHtlc) -> None:
         """The node offers an HTLC. Raises BoltViolation."""
@@ -196,6 +201,8 @@ class ConformanceChecker:
     def _message(self, name: SessionName, session: TappedSession, by: int, raw: bytes) -> None:
         node_id, number = session.node_id, int.from_bytes(raw[:2], "big")
         if node_id in self._ignored:
+            if self._forwards is not None and (by, number) == (PEER, bolt2.UpdateAddHtlc.number):
+                self._forwards.forget(raw[PAYMENT_HASH_OF_ADD])
             return
         if by == PEER and number == bolt7.ChannelUpdate.number:
             return  # it has waited in the frontend's gossip queue, so its place on the link says nothing

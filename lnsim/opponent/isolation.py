@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from node.backend.store.tables import TABLES, RowReader
 from node.channel.model import Channel, ChannelLifecycle, decode
@@ -108,6 +109,8 @@ def _channel_errors(old: Any, new: Any, *, is_senders: bool, has_relayed: bool) 
         one, other = decode(old.data), decode(new.data)
         has_new_feerate = one.is_opener and one.feerates != other.feerates  # by the node's own timer
         allowed = OF_CONNECTION | OF_UPDATES if has_relayed or has_new_feerate else OF_CONNECTION
+        if has_relayed and one.spent and other.spent:  # an update revokes the commitment in the mempool
+            one = replace(one, spent=replace(one.spent, kind=other.spent.kind))
         names = (field for field in Channel.__struct_fields__ if field not in allowed)
         if changed := [field for field in names if getattr(one, field) != getattr(other, field)]:
             yield f"changed {', '.join(changed)} in channel {name} of another peer"

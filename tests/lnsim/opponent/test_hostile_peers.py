@@ -127,6 +127,17 @@ def test_a_seed_that_release_0_5_0_fails_is_clean(seed):
     assert run_plan(draw_hostile_plan(seed)).violations == ()
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(193, id="a payment hash is reused, and a connection replaces that of an open"),
+        pytest.param(291, id="a payer revokes its commitment in the mempool"),
+    ],
+)
+def test_a_harmless_seed_raises_no_alarm(seed):
+    assert run_plan(draw_hostile_plan(seed)).violations == ()
+
+
 def test_a_hostile_seed_repeats_exactly():
     assert run_plan(draw_hostile_plan(8)) == run_plan(draw_hostile_plan(8))
 
