@@ -25,6 +25,10 @@ def set_up(
     """All frontends of this host, and those of them that were started by hand and need a restart. Raises Refused."""
     frontends, members = join.frontends_of(host), api.members()
     present = list(frontends)
+    # Asked first: joining again may move the listeners.
+    by_hand = [
+        each for each in present if is_restored and not each.has_systemd and is_alive(_config(each).admin)
+    ]
     rejoined = _rejoin(host, api, present, asked.port) if is_restored else []
     lost = _remove_lost(api, present, asked.address) if is_restored else 0
     has_balancer = bool(members["balancers"]) or any(
@@ -42,7 +46,6 @@ def set_up(
     if not is_restored:
         return frontends, []
     _name_absent(api.members(), frontends)
-    by_hand = [each for each in present if not each.has_systemd and is_alive(_config(each).admin)]
     return frontends, [each for each in by_hand if each.name in rejoined or not _links(api, each.name)]
 
 
