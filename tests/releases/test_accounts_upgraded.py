@@ -10,7 +10,7 @@ from lnsim.stages.world.loop import run
 pytestmark = pytest.mark.exploration
 
 
-async def check_profit(ask, rows):
+async def check_profit(ask, rows, release):
     """It has what that release recorded, and says that uptime and capital were not recorded."""
     report = await ask("profit", since_s=0)
     figures = report["total"]
@@ -20,7 +20,7 @@ async def check_profit(ask, rows):
         total(rows, "fee_sat", what) for what in ("close", "cpfp", "sweep")
     )
     assert not any(report["unattributed"].values())
-    assert report["recorded_since_s"] is not None
+    assert (report["recorded_since_s"] is None) == (release == "0.5.0")  # which records them
 
 
 @pytest.mark.parametrize("release", DISTINCT)
@@ -33,7 +33,7 @@ def test_the_csv_reconciles(release):
             await back.decide()
             await back.bury()
             before = await exported(back.alice.ask)
-            await check_profit(back.alice.ask, before)
+            await check_profit(back.alice.ask, before, release)
             await back.pay()
             town.mine(1)
 

@@ -72,7 +72,7 @@ def test_the_smoke_scenario_holds(mode, tmp_path):
     run(smoke, mode, "--report", str(tmp_path))
     page = (tmp_path / "report.html").read_text()
     assert "<html" in page
-    assert ("payments leave nothing behind" in page) is (mode == "world")
+    assert ("payments leave nothing behind" in page.partition("<h3>Not checked")[0]) is (mode == "world")
 
 
 @pytest.mark.e2e

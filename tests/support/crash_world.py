@@ -31,6 +31,7 @@ NAMES = "ABC"
 PAIRS = ("AB", "BC")
 PAY_TASK, OPEN_TASK = "pay", "opening"  # of users: wait for what may not come
 FOREVER = frozenset(("journal", "chain", "sweep", "builtin wallet", "wallet migration", PAY_TASK, OPEN_TASK))
+FOREVER |= {"succession", "replication", "chain probe"}  # of an elected leader
 
 
 class Crash(Exception):  # noqa: N818 - the end of a process is no error
