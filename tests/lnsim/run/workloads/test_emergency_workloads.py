@@ -83,7 +83,7 @@ def test_htlcs_are_claimed_from_one_utxo_while_bitcoind_fails():
 def test_htlcs_that_expire_unclaimed_are_found():
     stuck = wl.StuckHtlcs(group="peers", htlcs=2)
     never = wl.RpcErrors(start_s=1, for_s=10, share=1.0, methods=("sendrawtransaction", "submitpackage"))
-    result = run(stuck, never, wl.Mine(blocks=60, start_s=3))
+    result = run(stuck, never, wl.Mine(blocks=200, start_s=3))
     assert "no forward paid without its claim" in violated(result)
 
 
