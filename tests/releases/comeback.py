@@ -66,6 +66,15 @@ class Return:
     async def bury(self):
         """What closes is closed, what opens is open."""
         await elapse(1.0)
+
+        async def signed():  # after a reconnection, a close first waits for the peer's retransmissions
+            return not any(
+                ch["phase"] in ("shutting_down", "negotiating")
+                for ch in await self.alice.ask("channels")
+                if self.town_name(ch["node_id"]) in CLOSE_STOPS_S
+            )
+
+        await self.town.until(signed, "the interrupted closes are signed", LONG_S)
         self.town.mine(BURIED)
 
         async def buried():
