@@ -65,7 +65,6 @@ class Return:
 
     async def bury(self):
         """What closes is closed, what opens is open."""
-        await elapse(1.0)
 
         async def signed():  # after a reconnection, a close first waits for the peer's retransmissions
             return not any(
@@ -75,6 +74,7 @@ class Return:
             )
 
         await self.town.until(signed, "the interrupted closes are signed", LONG_S)
+        await elapse(1.0)  # for the broadcasts
         self.town.mine(BURIED)
 
         async def buried():
