@@ -10,6 +10,7 @@ from node.backend.channels.channels import ChannelRecord, ChannelRegistry
 from node.backend.store.journal import Journal
 from node.backend.store.tables import (
     CHANNEL_OF_ID,
+    FIRST_REVOKED,
     FORWARDED_FROM_AFTER,
     REVOCATION_LOG_PAGE,
     RevocationLogRow,
@@ -87,7 +88,9 @@ class RevocationLogAudit:
                 checksum = revoked.checksum(checksum, row.first_number, row.last_number, row.data)
             if needs_accounts:
                 logged.update(entry.htlc.offered for entry in revoked.decode(row.data))
-        if needs_accounts and revoked.lacks_entries(stored, logged, forwards):
+        lacks_entries = needs_accounts and revoked.lacks_entries(stored, logged, forwards)
+        # Release 0.1.0 kept its HTLCs in another table, so the accounts prove nothing about its channels.
+        if lacks_entries and not await self._read(FIRST_REVOKED, channel.channel_id):
             return False
         return checksum == stored.revocations.log_checksum
 

@@ -573,6 +573,7 @@ META_OF_KEY = META.query("WHERE key = ?")
 LABELS_OF_TXIDS = LABELS.query(f"WHERE txid IN ({', '.join('?' * TXIDS_AT_ONCE)})")
 CHANNEL_OF_ID = CHANNELS.query("WHERE channel_id = ?")
 REVOKED_OF_NUMBER = REVOKED.query("WHERE channel_id = ? AND commitment_number = ?")
+FIRST_REVOKED = REVOKED.query("WHERE channel_id = ? ORDER BY commitment_number LIMIT 1")
 REVOCATION_LOG_OF_NUMBER = REVOCATION_LOG.query(
     "WHERE channel_id = ? AND last_number >= ? AND first_number <= ?"
 )
